@@ -5,6 +5,7 @@
 mod attempt;
 mod claim;
 pub(crate) mod commands;
+mod delayed;
 pub(crate) mod files;
 mod inboxes;
 mod legacy;
@@ -44,6 +45,7 @@ use crate::transport::forward::OutboundLinks;
 
 pub use attempt::ConnectAttempt;
 pub use claim::{ClaimOutcome, GrantedInbox};
+pub use delayed::{DelayedMessages, DelayedPage, DelayedSelection};
 pub use files::{FileExchange, FileFetchError};
 pub use inboxes::{InboxGrant, Inboxes};
 pub use lifecycle::{NodeLifecycle, NotReadyReason};
@@ -74,6 +76,7 @@ pub(crate) struct ClusterParts {
     pub registry: Registry,
     pub inboxes: Inboxes,
     pub retained: RetainedStore,
+    pub delayed: DelayedMessages,
     pub shared_queues: SharedQueues,
     pub tenants: Tenants,
     pub members: Members,
@@ -99,6 +102,10 @@ impl Cluster {
 
     pub fn retained(&self) -> &RetainedStore {
         &self.inner.retained
+    }
+
+    pub fn delayed(&self) -> &DelayedMessages {
+        &self.inner.delayed
     }
 
     pub fn shared_queues(&self) -> &SharedQueues {

@@ -43,10 +43,10 @@ pub use consensus::groups::RaftGroupError;
 pub use consensus::lease;
 pub use consensus::link_health::LinkFault;
 pub use handle::{
-    ClaimOutcome, Cluster, ClusterStatus, ConnectAttempt, EarlyReadIndexes, EnableTenantsError, FileExchange,
-    FileFetchError, GrantedInbox, InboxGrant, Inboxes, Members, NodeLifecycle, NotReadyReason, OperationError,
-    PeerStatus, RaftGroupStatus, Registry, RetainedStore, Sessions, ShardLayout, ShardStatus, ShardTotals,
-    SharedQueues, SubscribeOutcome, SubscriptionLimits, Tenants,
+    ClaimOutcome, Cluster, ClusterStatus, ConnectAttempt, DelayedMessages, DelayedPage, DelayedSelection,
+    EarlyReadIndexes, EnableTenantsError, FileExchange, FileFetchError, GrantedInbox, InboxGrant, Inboxes, Members,
+    NodeLifecycle, NotReadyReason, OperationError, PeerStatus, RaftGroupStatus, Registry, RetainedStore, Sessions,
+    ShardLayout, ShardStatus, ShardTotals, SharedQueues, SubscribeOutcome, SubscriptionLimits, Tenants,
 };
 pub use membership::balance;
 pub use membership::placement::SplitObstacle;
@@ -65,13 +65,15 @@ pub use replica::presence_history::{HistoryError, PresenceHistory};
 pub use replica::progress::MAX_REPLICA_LAG;
 pub use replica::retained_watermarks::RetainedWatermarks;
 pub use replica::ticker::AdaptiveTicker;
+pub use rollcall_state::delayed::{DelayedId, DelayedMessage};
 pub use rollcall_storage::{
     DiskSpace, FileStore, FileStoreError, PendingFile, RaftLogStats, is_data_dir_empty, is_sha256, node_entries,
 };
 pub use shard::tenant_storage::{RetainedRoom, StoragePriority, StorageRefusal, TenantStorage};
 pub use shard::{
-    InFlightPermit, InboxDepth, InboxMessage, InboxReader, InboxState, OrderingPermit, ReadLimit, RetainFuture,
-    RetainedMessagePage, RetainedReadPoint, ShardResponse, ShardResponseFuture, SpillAllowance, StorageBackpressure,
+    DELAY_QUEUE_CONNECTION, InFlightPermit, InboxDepth, InboxMessage, InboxReader, InboxState, OrderingPermit,
+    PublishSource, ReadLimit, RetainFuture, RetainedMessagePage, RetainedReadPoint, ShardResponse, ShardResponseFuture,
+    SpillAllowance, StorageBackpressure,
 };
 pub use shared_group::{QueueRoom, Settlement, SharedGroupMember, SharedGroupMemberOptions, SharedGroupMessage};
 pub use start::{ClusterStartError, OpenedCluster};

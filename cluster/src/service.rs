@@ -10,6 +10,7 @@ use prost::Message as _;
 use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeId, Seq};
 use rollcall_schema::node as wire;
 use rollcall_schema::roster::NodeRecord;
+use rollcall_state::delayed::DELAYED_SHARD;
 use rollcall_storage::{FileStore, is_unreadable_content};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -42,6 +43,7 @@ use crate::replica::feed::EventFeed;
 use crate::replica::presence_history::PresenceHistory;
 use crate::replica::snapshot_import::SnapshotImport;
 use crate::shard::ShardRouter;
+use crate::shard::delayed::listing::serve_delayed_messages;
 use crate::shard::inbox_lanes::serve_inbox_lanes;
 use crate::shard::serve::{ReplicaServer, serve_retained};
 use crate::shard::tenant_storage::serve_tenant_storage;
@@ -530,6 +532,13 @@ impl Node for NodeService {
     ) -> Result<Response<wire::TenantStorageReply>, Status> {
         let request = request.into_inner();
         serve_tenant_storage(&*self.replica_server.shard(request.shard())?, &request).await.map(Response::new)
+    }
+
+    async fn delayed_messages(
+        &self,
+        request: Request<wire::DelayedMessagesRequest>,
+    ) -> Result<Response<wire::DelayedMessagesReply>, Status> {
+        serve_delayed_messages(self.replica_server.shard(DELAYED_SHARD)?, request.into_inner()).await.map(Response::new)
     }
 
     async fn tenant_demand(

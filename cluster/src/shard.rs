@@ -1,11 +1,12 @@
 //! This node's access to all shards, wherever their replicas are: commands go to each shard's leader, and reads to the
 //! nearest replica.
 //!
-//! The submodules also hold the tasks of a shard's leader (`handoff`, `receipts`, `cleanup`) and the delivery of wills.
+//! The submodules also hold the tasks of a shard's leader (`handoff`, `receipts`, `delayed`, `cleanup`) and the delivery of wills.
 
 mod catch_up;
 pub(crate) mod cleanup;
 mod client;
+pub(crate) mod delayed;
 pub(crate) mod environment;
 pub(crate) mod handoff;
 mod in_flight;
@@ -14,6 +15,7 @@ mod inbox_stream;
 mod legacy;
 pub(crate) mod nonce;
 mod ordering;
+pub(crate) mod outbox;
 mod queue;
 pub(crate) mod read;
 pub(crate) mod reader;
@@ -58,6 +60,8 @@ const MAX_FETCHING_BYTES: usize = 4 << 20;
 /// The connection number that all wills share. The roster's log orders them, so they need not wait for each other. Two in
 /// one batch would wait until the timeout, because both are delivered together.
 const WILL_CONNECTION: u64 = u64::MAX;
+/// The same for the delayed messages that are due, which one task publishes in order.
+pub const DELAY_QUEUE_CONNECTION: u64 = u64::MAX - 1;
 
 pub use crate::replica::shard::ShardReplica;
 pub use crate::replica::spills::SpillAllowance;
@@ -66,6 +70,7 @@ use in_flight::InFlightMessages;
 pub use in_flight::{InFlightPermit, StorageBackpressure};
 use inbox_lanes::InboxLanePool;
 pub use ordering::OrderingPermit;
+pub use queue::PublishSource;
 use queue::ReplySlot;
 pub use read::{InboxDepth, InboxMessage, InboxState, ReadLimit, RetainedMessagePage, RetainedReadPoint};
 pub use reader::InboxReader;
@@ -133,7 +138,7 @@ impl ShardRouter {
     /// Commands are applied in the order of submission. The queue never rejects one, so a caller that can wait should
     /// check [`Self::has_capacity`] first. If the shard has split since the caller looked it up, the command follows its keys.
     pub fn submit(&self, shard: GroupId, kind: shard_command::Kind) -> ShardResponseFuture {
-        self.enqueue(shard, kind, None, false)
+        self.enqueue(shard, kind, None, None)
     }
 
     /// Like [`Self::submit`], but the command may wait for another one to share its log entry, and has no response.
@@ -143,10 +148,15 @@ impl ShardRouter {
         }
     }
 
-    /// Like [`Self::submit`], for a client's publish. It is dropped if this node's lease has lapsed and the client has
-    /// disconnected meanwhile.
-    pub(crate) fn publish(&self, shard: GroupId, kind: shard_command::Kind) -> ShardResponseFuture {
-        self.enqueue(shard, kind, None, true)
+    /// Like [`Self::submit`], for a publish. It is dropped if this node's lease has lapsed and its `source` has gone
+    /// meanwhile.
+    pub(crate) fn publish(
+        &self,
+        shard: GroupId,
+        kind: shard_command::Kind,
+        source: PublishSource,
+    ) -> ShardResponseFuture {
+        self.enqueue(shard, kind, None, Some(source))
     }
 
     fn enqueue(
@@ -154,14 +164,14 @@ impl ShardRouter {
         shard: GroupId,
         kind: shard_command::Kind,
         retained_by: Option<u64>,
-        is_publish: bool,
+        source: Option<PublishSource>,
     ) -> ShardResponseFuture {
         if !self.env.replica.is_up() {
             return ShardResponseFuture(None);
         }
         let (sender, response) = oneshot::channel();
         let in_flight = kind.message().map(|message| self.in_flight.add(message.len() as u64).0);
-        let reply = ReplySlot { sender, retained_by, is_publish, in_flight };
+        let reply = ReplySlot { sender, retained_by, source, in_flight };
         self.route(shard, ShardCommand { kind: Some(kind) }, reply, false);
         ShardResponseFuture(Some(response))
     }
@@ -172,8 +182,12 @@ impl ShardRouter {
     /// The future completes when the previous retained message on the topic has been delivered everywhere, or after one
     /// route lease. Keep the response's ordering permit until this one has been delivered too.
     pub(crate) fn retain(self: &Arc<Self>, shard: GroupId, retain: SetRetained, connection: u64) -> RetainFuture {
-        let is_publish = connection != 0 && connection != WILL_CONNECTION;
-        let response = self.enqueue(shard, shard_command::Kind::Retain(retain), Some(connection), is_publish);
+        let source = match connection {
+            0 | WILL_CONNECTION => None,
+            DELAY_QUEUE_CONNECTION => Some(PublishSource::DelayQueue),
+            _ => Some(PublishSource::Client),
+        };
+        let response = self.enqueue(shard, shard_command::Kind::Retain(retain), Some(connection), source);
         let shards = self.clone();
         Box::pin(async move {
             let response = response.await?;

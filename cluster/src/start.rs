@@ -35,8 +35,8 @@ use crate::consensus::snapshotter::SnapshotScheduler;
 use crate::consensus::vote_guard::VoteGuard;
 use crate::handle::commands::RosterCommands;
 use crate::handle::{
-    Cluster, ClusterParts, ClusterStatus, FileExchange, Inboxes, Members, NodeLifecycle, Registry, RetainedStore,
-    Sessions, SharedQueues, Tenants,
+    Cluster, ClusterParts, ClusterStatus, DelayedMessages, FileExchange, Inboxes, Members, NodeLifecycle, Registry,
+    RetainedStore, Sessions, SharedQueues, Tenants,
 };
 use crate::membership::bootstrap::{ClusterBootstrap, peers_hash};
 use crate::membership::join::JoinHandler;
@@ -317,6 +317,7 @@ impl Cluster {
             shards: shards.clone(),
             watermarks,
         });
+        let delayed = with_components!(node, DelayedMessages { config, replica, disk_space; shards: shards.clone() });
         let group_links = SharedGroupLinks::new(
             node.config.clone(),
             node.replica.clone(),
@@ -355,7 +356,7 @@ impl Cluster {
         let parts = with_components!(node, ClusterParts {
             config, replica, leases, presence, disk_space, leader_access;
             sessions: Arc::new(sessions),
-            registry, inboxes, retained, shared_queues, tenants, members, files, lifecycle, status,
+            registry, inboxes, retained, delayed, shared_queues, tenants, members, files, lifecycle, status,
             _data_dir: data_dir,
         });
         Cluster { inner: Arc::new(parts) }

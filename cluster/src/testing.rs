@@ -17,7 +17,7 @@ use futures_util::stream::{self, BoxStream};
 use rollcall_schema::ids::{GroupId, LogIndex, NodeId};
 use rollcall_schema::node::{BackupPart, FollowerVote};
 use rollcall_schema::roster::{ConnectionLimits, PresenceSettings};
-use rollcall_schema::shard::{InboxLimits, RetainedLimits};
+use rollcall_schema::shard::{DelayedLimits, InboxLimits, RetainedLimits};
 use rollcall_storage::{EventLog, SnapshotStore};
 
 use crate::Cluster;
@@ -49,6 +49,8 @@ pub fn test_config(route_lease: Duration) -> ClusterNodeConfig {
         zone: None,
         session_expiry_max: None,
         retained_limits: RetainedLimits { max_messages: 1 << 20, max_bytes: 1 << 30 },
+        delayed_limits: DelayedLimits { max_messages: 1 << 20, max_bytes: 1 << 30 },
+        max_delay: Duration::from_secs(3_600),
         peers: Vec::new(),
         host_id: None,
         rpc_bind: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),

@@ -11,6 +11,9 @@ pub const MAX_TOPIC_LEN: usize = 65_535;
 /// The prefix of a shared subscription's filter.
 pub const SHARE_PREFIX: &str = "$share/";
 
+/// On a listener with `queue_subscriptions`, a filter with this prefix is a shared subscription of the group `$queue`.
+pub const QUEUE_PREFIX: &str = "$queue/";
+
 /// The prefix of the topics on which the server publishes what a shared subscription could not deliver.
 pub const DEAD_LETTER_PREFIX: &str = "$dead-letter/";
 

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rollcall_config::{self as config, AuthenticationMethod, UnknownUsernameAction, UsernameSource};
 use rollcall_proto::message::Message;
-use rollcall_proto::packet::Will;
+use rollcall_proto::packet::QoS;
 use rollcall_proto::session::ConnectRequest;
 use rollcall_proto::session::Session;
 
@@ -387,11 +387,11 @@ impl ListenerAccessControl {
         !permissions.may_publish(&will.topic, will.qos, will.retain)
     }
 
-    /// Returns whether the client's own token or rows, or else the default, allow its will.
-    pub fn allows_will_without_policy(&self, principal: Principal<'_>, will: &Will) -> bool {
+    /// Returns whether the client's own token or rows, or else the default, allow its will or its delayed message.
+    pub fn allows_without_policy(&self, principal: Principal<'_>, topic: &str, qos: QoS, retain: bool) -> bool {
         let no_rules = CompiledRules::default().with_tenants(self.directory.cluster.has_tenants());
         let permissions = no_rules.permissions(principal, self.allows_unmatched_wills());
-        permissions.may_publish(&will.topic, will.qos, will.retain)
+        permissions.may_publish(topic, qos, retain)
     }
 
     /// Returns whether an accepted will stays allowed if no policy matches it. An authorizer is not asked again.

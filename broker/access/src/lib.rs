@@ -21,6 +21,7 @@ mod block;
 pub(crate) mod buckets;
 pub mod certificate;
 pub mod client;
+mod delayed;
 mod directory;
 mod dry_run;
 pub mod emqx;
@@ -61,6 +62,7 @@ pub use certificate::PeerCertificate;
 pub use certificate::verification::{
     CertificateVerdict, RejectedCertificate, registration_command, verdict_from_listener_ca,
 };
+pub use delayed::DeviceRole;
 pub use directory::changes::AccessChanges;
 pub use directory::{AccessDirectory, AssumedIdentity};
 pub use dry_run::{DisconnectEstimate, ProposedChange};

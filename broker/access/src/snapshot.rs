@@ -54,7 +54,7 @@ impl RulesSnapshot {
 
     /// Returns whether the client may stay connected, and keep its will and all of its subscriptions.
     pub fn allows_session(&self, principal: Principal<'_>, session: &RosterSession, allows_by_default: bool) -> bool {
-        let client = self.client_entry(principal);
+        let client = client_entry(&self.roster, principal);
         let is_disabled = client.as_ref().is_some_and(|entry| entry.client.state == ClientState::Disabled);
         if is_disabled || session.registered && client.is_none() {
             return false;
@@ -72,11 +72,6 @@ impl RulesSnapshot {
             && session.subscriptions.iter().all(|(filter, options)| may_subscribe(options.qos, filter))
     }
 
-    fn client_entry(&self, principal: Principal<'_>) -> Option<ClientEntry> {
-        let key = client_key(principal.username.unwrap_or_default());
-        parse_entry(CLIENTS_SECTION, &key, self.roster.registry().get(CLIENTS_SECTION, &key)?)
-    }
-
     /// Calls `evaluate` with the attributes and policies that the client has as a registered client or device.
     fn with_grants<T>(
         &self,
@@ -84,15 +79,30 @@ impl RulesSnapshot {
         session: &RosterSession,
         evaluate: impl FnOnce(Principal<'_>) -> T,
     ) -> T {
-        let client = session.registered.then(|| self.client_entry(principal)).flatten();
-        let variables = client.as_ref().map(ClientEntry::variables).unwrap_or_default();
-        let devices = self.devices.as_ref().filter(|_| session.device);
-        let device = devices.and_then(|devices| devices.grants(principal.username?));
-        let (device_attributes, policies) =
-            device.as_ref().map_or((&NO_ATTRIBUTES, &[][..]), |(attributes, policies)| (attributes, &**policies));
-        let attributes = [&variables, device_attributes, &NO_ATTRIBUTES];
-        evaluate(Principal { attributes, client: client.as_ref(), policies, ..principal })
+        let client = session.registered.then(|| client_entry(&self.roster, principal)).flatten();
+        with_registry_grants(principal, client.as_ref(), self.devices.as_deref().filter(|_| session.device), evaluate)
     }
+}
+
+/// Returns the entry of the registered client that has the principal's username.
+pub(super) fn client_entry(roster: &Roster, principal: Principal<'_>) -> Option<ClientEntry> {
+    let key = client_key(principal.username.unwrap_or_default());
+    parse_entry(CLIENTS_SECTION, &key, roster.registry().get(CLIENTS_SECTION, &key)?)
+}
+
+/// Calls `evaluate` with the attributes and policies that the principal has as this registered `client`, or among `devices`.
+pub(super) fn with_registry_grants<T>(
+    principal: Principal<'_>,
+    client: Option<&ClientEntry>,
+    devices: Option<&dyn DeviceRegistry>,
+    evaluate: impl FnOnce(Principal<'_>) -> T,
+) -> T {
+    let variables = client.map(ClientEntry::variables).unwrap_or_default();
+    let device = devices.and_then(|devices| devices.grants(principal.username?));
+    let (device_attributes, policies) =
+        device.as_ref().map_or((&NO_ATTRIBUTES, &[][..]), |(attributes, policies)| (attributes, &**policies));
+    let attributes = [&variables, device_attributes, &NO_ATTRIBUTES];
+    evaluate(Principal { attributes, client, policies, ..principal })
 }
 
 impl AccessDirectory {

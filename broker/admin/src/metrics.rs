@@ -140,6 +140,8 @@ fn add_session_and_message_totals(page: &mut MetricsText, cluster: &Cluster) {
     page.add(&table::INBOX_MESSAGES, queues.messages as f64);
     page.add(&table::INBOX_BYTES, queues.bytes as f64);
     page.add(&table::RETAINED, queues.retained as f64);
+    page.add(&table::DELAYED, queues.delayed.count as f64);
+    page.add(&table::DELAYED_BYTES, queues.delayed.bytes as f64);
 }
 
 fn add_peer_metrics(page: &mut MetricsText, cluster: &Cluster) {

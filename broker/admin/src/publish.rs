@@ -8,7 +8,7 @@ use axum::extract::State;
 use rollcall_api::messages::{PublishRequest, PublishResponse};
 use rollcall_cluster::Cluster;
 use rollcall_cluster::ClusterError;
-use rollcall_core::router::Router;
+use rollcall_core::router::{DelayError, InternalPublish, Router};
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Publish, QoS};
@@ -36,7 +36,7 @@ pub(super) const MAX_BODY_BYTES: usize = 8 << 20;
 /// Publishes a message.
 ///
 /// The response is sent when an MQTT client would get its PUBACK. At QoS 1 and 2, delivery to persistent sessions is
-/// then guaranteed.
+/// then guaranteed. If a listener has `delayed_publishing`, a message for `$delayed/SECONDS/TOPIC` is stored until it is due.
 #[utoipa::path(
     post, operation_id = "publish", path = "/api/v1/publish", tag = "messages", request_body = PublishRequest,
     responses(
@@ -54,7 +54,21 @@ pub(super) async fn publish_mqtt_message(
     let router = router.get()?.clone();
     cluster.get()?.lifecycle().readiness().map_err(Problem::not_ready)?;
     let (client_id, message) = requested_message(body, settings.max_message_bytes)?;
-    publish_and_await_confirmation(router, client_id, message).await.map(Json)
+    let publish = with_requested_delay(&router, message)?;
+    if publish.delay.is_some() && client_id.is_some() {
+        return Err(Problem::invalid(format!("client_id: {}", DelayError::DirectMessage)));
+    }
+    publish_prepared(router, client_id, publish).await.map(Json)
+}
+
+/// Takes the delay out of a topic `$delayed/SECONDS/TOPIC`, if this node delays such messages.
+pub(super) fn with_requested_delay(router: &Router, message: Arc<Message>) -> Result<InternalPublish, Problem> {
+    router.prepare_with_delay(Arc::unwrap_or_clone(message)).map_err(|error| match error {
+        DelayError::UpgradeNotFinalized => Problem::unavailable(error),
+        DelayError::InvalidTopic(_) | DelayError::TooLong | DelayError::DirectMessage => {
+            Problem::invalid(format!("topic: {error}"))
+        }
+    })
 }
 
 /// Publishes a message, to `client_id` alone if given, and waits until it is as durable as a PUBACK promises.
@@ -63,8 +77,17 @@ pub(super) async fn publish_and_await_confirmation(
     client_id: Option<String>,
     message: Arc<Message>,
 ) -> Result<PublishResponse, Problem> {
+    publish_prepared(router, client_id, InternalPublish { message, receipt: None, delay: None }).await
+}
+
+/// Like [`publish_and_await_confirmation`], for a message that may have a delay.
+pub(super) async fn publish_prepared(
+    router: Arc<Router>,
+    client_id: Option<String>,
+    publish: InternalPublish,
+) -> Result<PublishResponse, Problem> {
     // Spawn a task, so that an HTTP client that disconnects cannot leave the message half delivered.
-    let publishing = tokio::spawn(timeout(PUBLISH_TIMEOUT, route_and_await_confirmation(router, client_id, message)));
+    let publishing = tokio::spawn(timeout(PUBLISH_TIMEOUT, route_and_await_confirmation(router, client_id, publish)));
     match publishing.await {
         Ok(Ok(published)) => published,
         Ok(Err(_)) => Err(Problem::unavailable(
@@ -106,8 +129,9 @@ pub(super) fn requested_message(
 async fn route_and_await_confirmation(
     router: Arc<Router>,
     client_id: Option<String>,
-    message: Arc<Message>,
+    publish: InternalPublish,
 ) -> Result<PublishResponse, Problem> {
+    let message = publish.message.clone();
     let is_retained_clear = message.retain && message.payload.is_empty();
     if router.has_tenants() && tenant::is_reserved_topic(&message.topic) && !is_retained_clear {
         let topic = &*message.topic;
@@ -119,7 +143,7 @@ async fn route_and_await_confirmation(
         return Err(Problem::invalid(format!("topic: {}", TopicError::TooLong)));
     }
     let recipient = client_id.as_deref().map(parse_client_id).transpose()?;
-    let routed = router.publish(recipient, &message).await.map_err(|error| match error {
+    let routed = router.publish_prepared(recipient, publish).await.map_err(|error| match error {
         ClusterError::TenantQuota(quota) => {
             Problem::unavailable(describe_refusal(tenant::name_in(&message.topic).unwrap_or_default(), quota))
         }

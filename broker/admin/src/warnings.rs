@@ -21,6 +21,7 @@ mod settings;
 mod sinks;
 pub(crate) mod sources;
 mod trends;
+mod unused_prefixes;
 pub(crate) mod warning;
 
 use std::collections::BTreeMap;
@@ -65,6 +66,9 @@ pub(crate) struct NodeReport {
     rejected_nodes: BTreeMap<String, String>,
     /// Missing from earlier versions.
     settings: Option<NodeSettings>,
+    /// Whether the node knows of a message below `$queue/`.
+    #[serde(default)]
+    has_queue_publisher: bool,
     #[serde(flatten)]
     clients: NodeClientProblems,
 }
@@ -78,6 +82,7 @@ impl NodeReport {
             warnings: warnings.iter().map(|warning| serde_json::json!(warning)).collect(),
             rejected_nodes: cluster.status().rejected_nodes(),
             settings: NodeSettings::local(&sources.reloader),
+            has_queue_publisher: sources.monitoring.get()?.accounting.unused_prefixes.has_queue_publisher(),
             clients: NodeClientProblems::local(sources.monitoring.get()?),
         })
     }

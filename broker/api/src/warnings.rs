@@ -109,6 +109,8 @@ warning_kinds! {
         "runbooks#rollcallshareddeadletters", ["SharedDeadLetters"];
     ForgottenSessions: "forgotten_sessions", "Serving, but many forgotten sessions collect messages",
         "runbooks#forgotten-sessions", ["NeedsAttention"];
+    PrefixOff: "prefix_off", "Serving, but clients use $delayed/ or $queue/, which are off",
+        "runbooks#delayed-or-queue-is-off", ["NeedsAttention"];
     DisallowedTopic: "disallowed_topic", "Serving, but a retained topic disconnects some subscribers",
         "runbooks#disallowed-characters-in-topics", ["NeedsAttention"];
     LinkUnreliable: "link_unreliable", "Serving, but a node often does not answer another",

@@ -83,6 +83,11 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
         signals: "`rollcall_messages_dropped_total{reason=\"retained_full\"}`",
     },
     LimitEffect {
+        keys: &["delayed.max_delay", "delayed.max_messages", "delayed.max_bytes"],
+        effect: "The delayed message is refused with an error code; 3.x clients are disconnected. Those that wait are kept.",
+        signals: "`rollcall_delayed_messages`, `rollcall_messages_dropped_total{reason=\"delay_refused\"}`, the log",
+    },
+    LimitEffect {
         keys: &["disk.reserve"],
         effect: "The node's shard replicas pause, or `disk.low_space_action` applies if a majority needs them. A CONNECT \
                  with a will above 4 KiB is refused, and snapshots wait.",

@@ -35,7 +35,7 @@ pub use secret::SecretString;
 pub use session::SessionSection;
 pub use shared::{SharedOverflowAction, SharedSection, SharedStrategy};
 pub use sinks::SinksSection;
-pub use storage::{DiskSection, InboxOverflowAction, InboxSection, LowSpaceAction, RetainedSection};
+pub use storage::{DelayedSection, DiskSection, InboxOverflowAction, InboxSection, LowSpaceAction, RetainedSection};
 
 use super::key::config_section;
 
@@ -76,6 +76,9 @@ config_section! {
         /// Retained messages: at most one per topic.
         #[config(section)]
         pub retained: RetainedSection,
+        /// Messages that wait for their delay. `listeners.NAME.delayed_publishing` turns them on.
+        #[config(section)]
+        pub delayed: DelayedSection,
         /// Protection against full, stalled and corrupt disks.
         #[config(section)]
         pub disk: DiskSection,

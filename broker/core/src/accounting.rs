@@ -8,6 +8,7 @@ pub mod drop_cause;
 pub mod drops;
 mod log_limiter;
 pub mod publish_log;
+pub mod unused_prefixes;
 
 use rollcall_schema::roster::{LifecycleEvent, Reason, TakeoverKind, lifecycle_event};
 use rollcall_state::roster::presence::PresenceGroupCandidate;
@@ -18,6 +19,7 @@ use denials::RecentDenials;
 use drops::DropAccounting;
 use log_limiter::ClientLogLimiter;
 use publish_log::DepartedPublishers;
+use unused_prefixes::UnusedPrefixes;
 
 /// From this many takeovers in a minute, a client id counts as shared by several clients. A single client causes one
 /// only when it reconnects before the broker has noticed that its previous connection is lost.
@@ -39,6 +41,7 @@ pub struct TrafficAccounting {
     pub departed_publishers: DepartedPublishers,
     pub drops: DropAccounting,
     pub denials: RecentDenials,
+    pub unused_prefixes: UnusedPrefixes,
     /// Apart from the limit for failed logins, which a few misconfigured devices would otherwise use up.
     pub(crate) denied_publish_log: ClientLogLimiter,
     takeover_log: ClientLogLimiter,

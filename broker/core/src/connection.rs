@@ -25,6 +25,7 @@ mod client;
 mod client_handle;
 pub mod close;
 mod connect;
+mod delay;
 mod deliver;
 mod denial;
 mod events;
@@ -375,7 +376,7 @@ impl Connection {
                     self.publishes.handle_publish(
                         &mut self.client,
                         &mut self.deliveries,
-                        InboundPublish { token, packet_id, message, retained: None },
+                        InboundPublish { token, packet_id, message, retained: None, delay: None },
                         self.backlog.is_close_overdue(),
                     );
                 }

@@ -160,6 +160,7 @@ impl BrokerNode {
     pub fn apply_config(&self, config: &Config) {
         self.drain_config.store(Arc::new(config.drain.clone()));
         self.refusal_reporter.set_rate(&config.events);
+        self.router.configure_delays(config);
         self.cluster.sessions().set_expiry_max(config.session.expiry_max);
         let quotas = quota::SharedQuotas::default().with_quota(&config.node.rate_limits(), boottime());
         for (name, settings) in &self.listeners {

@@ -5,6 +5,7 @@
 mod backlog;
 mod batch;
 mod dead_letter;
+mod delayed;
 mod destinations;
 mod direct;
 mod drops;
@@ -26,12 +27,13 @@ mod shared;
 mod tenants;
 mod topic_routes;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rollcall_cluster::forward::{LinkMessage, NodeLink, Qos0Connections};
-use rollcall_cluster::{Cluster, InFlightPermit, QueueRoom, SpillAllowance};
+use rollcall_cluster::{Cluster, InFlightPermit, PublishSource, QueueRoom, SpillAllowance};
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
@@ -47,10 +49,11 @@ use crate::accounting::drop_cause::DropCause;
 use crate::router::mailbox::Mailbox;
 pub use batch::PublishBatch;
 use batch::{BatchLinks, LastMatch};
+pub use delayed::DelayError;
 use destinations::{ClientDestination, PublishDestinations};
 use filter::{FilterResults, MAX_STEPS_PER_TURN, SessionFilters};
 use inbox_query::InboxQuery;
-pub use internal_publish::PublishRefusal;
+pub use internal_publish::{InternalPublish, PublishRefusal};
 use live_receipts::LiveReceiptQueue;
 use retained_copies::remove_copied_targets;
 use rollcall_schema::ids::{Epoch, GroupId};
@@ -83,6 +86,8 @@ pub struct Router {
     meters: Arc<BrokerMeters>,
     accounting: Arc<TrafficAccounting>,
     live_receipts: LiveReceiptQueue,
+    /// Whether any listener has `delayed_publishing`, which then also applies to the HTTP API and to sinks.
+    delays_internal_publishes: AtomicBool,
     receipt_warnings: LogThrottle,
     quota_warnings: LogThrottle,
 }
@@ -97,6 +102,7 @@ impl Router {
             inbox_queries: Mutex::default(),
             session_filters: OnceLock::new(),
             live_receipts: LiveReceiptQueue::default(),
+            delays_internal_publishes: AtomicBool::new(false),
             receipt_warnings: LogThrottle::default(),
             quota_warnings: LogThrottle::default(),
             meters,
@@ -200,7 +206,7 @@ impl Router {
             self.request_receipts(message, &mut destinations.inboxes, live_subscribers);
         }
         self.hold_back_flood(&mut batch.spill_allowance, message, &destinations.inboxes, receipt)?;
-        let confirmations = self.dispatch(message, destinations, receipt)?;
+        let confirmations = self.dispatch(message, destinations, receipt, batch.source)?;
         if let Some(results) = filter_results {
             batch.filter_steps += results.steps;
             self.count_filter_results(routes, message, results);
@@ -374,6 +380,7 @@ impl Router {
         message: &Arc<Message>,
         destinations: PublishDestinations,
         receipt: Option<Qos2Receipt>,
+        source: PublishSource,
     ) -> Result<Vec<PendingConfirmation>, Backpressure> {
         if destinations.is_empty() && receipt.is_none() {
             return Ok(Vec::new());
@@ -383,7 +390,8 @@ impl Router {
         if receipt.is_some() {
             self.reserve_queue_room(message, &inboxes)?;
         }
-        if !inboxes.is_empty() {
+        // A delayed message has counted towards the quota while it waited, and can no longer be refused.
+        if !inboxes.is_empty() && source != PublishSource::DelayQueue {
             self.reserve_tenant_queues(message, &inboxes)?;
         }
         let mut confirmations = Vec::new();
@@ -401,8 +409,9 @@ impl Router {
                     self.cluster.inboxes().receive_qos2(shard, incarnation, epoch, packet_id, message, inboxes);
                 confirmations.push(PendingConfirmation::Shard(response));
             }
-            None => confirmations
-                .extend(self.cluster.inboxes().enqueue(message, inboxes).into_iter().map(PendingConfirmation::Shard)),
+            None => confirmations.extend(
+                self.cluster.inboxes().enqueue(message, inboxes, source).into_iter().map(PendingConfirmation::Shard),
+            ),
         }
         for (mailbox, delivery) in mailboxes {
             self.deliver_to_mailbox(&mailbox, delivery);
@@ -517,6 +526,7 @@ impl Router {
         if batch.has_routes_for(topic, generation) {
             return;
         }
+        self.accounting.unused_prefixes.record_topic(topic);
         let (routes, deciding_levels) = self.route_cache.get(&self.cluster, &self.connections, topic);
         if batch.routes.as_ref().is_none_or(|current| !Arc::ptr_eq(current, &routes)) {
             self.flush(batch);

@@ -6,8 +6,9 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use rollcall_cluster::Cluster;
 use rollcall_core::router::internal_session::SessionFence;
-use rollcall_core::router::{PublishRefusal, Router};
+use rollcall_core::router::{InternalPublish, PublishRefusal, Router};
 use rollcall_proto::client_id::ClientIdBuf;
+use rollcall_proto::delay::DELAYED_PREFIX;
 use rollcall_proto::message::Message;
 use rollcall_proto::tenant::{self, TENANT_PREFIX};
 
@@ -33,6 +34,12 @@ pub struct LocalPublisher {
     published: Mutex<BTreeMap<String, Option<PublishRefusal>>>,
 }
 
+/// Returns whether a topic template begins with `$tenant/`, apart from a delay.
+fn names_tenants(template: &str) -> bool {
+    let delayed = template.strip_prefix(DELAYED_PREFIX).and_then(|rest| rest.split_once('/'));
+    delayed.map_or(template, |(_, target)| target).starts_with(TENANT_PREFIX)
+}
+
 impl LocalPublisher {
     pub fn new(cluster: Cluster, router: Arc<Router>, sink: &str, topic_template: Option<&str>) -> Self {
         let client_id = sink_client_id(sink);
@@ -41,7 +48,7 @@ impl LocalPublisher {
             router,
             sink: sink.to_owned(),
             mapping: TopicMapping::of(topic_template),
-            names_tenants: topic_template.is_some_and(|template| template.starts_with(TENANT_PREFIX)),
+            names_tenants: topic_template.is_some_and(names_tenants),
             client_id,
             fence: OnceLock::new(),
             published: Mutex::default(),
@@ -62,18 +69,19 @@ impl LocalPublisher {
     ) -> Result<(), SendOutcome> {
         let mut new = Vec::with_capacity(records.len());
         for record in records.iter().filter(|record| !self.published.lock().contains_key(&record.id)) {
-            let message = to_message(record)?;
-            self.check_tenant_topic(&message.topic)?;
-            new.push((&**record, message));
+            let prepared = self.router.prepare_with_delay(to_message(record)?);
+            let publish = prepared.map_err(|error| SendOutcome::rejected(format_args!("topic: {error}")))?;
+            self.check_tenant_topic(&publish.message.topic)?;
+            new.push((&**record, publish));
         }
         self.publish_new(new).await?;
         let mut published = self.published.lock();
         let outcome = match records.iter().find_map(|record| *published.get(&record.id)?) {
             None => Ok(()),
             Some(refusal @ PublishRefusal::QueueFull) => Err(on_full_queue(refusal)),
-            Some(refusal @ (PublishRefusal::RetainedFull | PublishRefusal::TenantQuota(_))) => {
-                Err(SendOutcome::rejected(refusal))
-            }
+            Some(
+                refusal @ (PublishRefusal::RetainedFull | PublishRefusal::DelayedFull | PublishRefusal::TenantQuota(_)),
+            ) => Err(SendOutcome::rejected(refusal)),
         };
         let will_be_split = matches!(outcome, Err(SendOutcome::Rejected(_))) && !is_single_input(records);
         if !will_be_split {
@@ -96,13 +104,14 @@ impl LocalPublisher {
         }
     }
 
-    async fn publish_new(&self, outputs: Vec<(&SinkRecord, Message)>) -> Result<(), SendOutcome> {
+    async fn publish_new(&self, outputs: Vec<(&SinkRecord, InternalPublish)>) -> Result<(), SendOutcome> {
         let mut late_check = LateRecordCheck::new(&self.cluster, &self.sink);
         let mut ids = Vec::with_capacity(outputs.len());
         let mut messages = Vec::with_capacity(outputs.len());
         let mut last_deletion = None;
-        for (record, mut message) in outputs {
-            match late_check.age_of(record, &message, self.mapping).await.map_err(SendOutcome::unavailable)? {
+        for (record, mut publish) in outputs {
+            let message = Arc::make_mut(&mut publish.message);
+            match late_check.age_of(record, message, self.mapping).await.map_err(SendOutcome::unavailable)? {
                 ValueAge::Newest => {}
                 ValueAge::Unknown => message.retain = false,
                 ValueAge::Outdated => {
@@ -111,11 +120,11 @@ impl LocalPublisher {
                     continue;
                 }
             }
-            if is_deletion(&message) || (message.retain && message.expires_at.is_some()) {
+            if is_deletion(message) || (message.retain && message.expires_at.is_some()) {
                 last_deletion = Some(record);
             }
             ids.push(record.id.clone());
-            messages.push((message, None));
+            messages.push(publish);
         }
         let refusals = self.router.publish_all(messages, self.fence.get()).await.map_err(SendOutcome::unavailable)?;
         let has_overtaken = || {

@@ -33,6 +33,7 @@ pub struct BrokerMeters {
     pub unmatched: Counter,
     pub receipts_published: Counter,
     pub receipts_dropped: Counter,
+    pub delayed_published: Counter,
     /// Samples the time from a message's arrival to its first delivery.
     pub delivery_latency: LatencyProbe,
     /// Accepted CONNECTs.
@@ -66,6 +67,7 @@ pub struct DropCounters {
     pub tenant_quota: Counter,
     pub publisher_closed: Counter,
     pub refused: Counter,
+    pub delay_refused: Counter,
 }
 
 /// A counter for each [`DisconnectReason`].
@@ -98,6 +100,7 @@ impl BrokerMeters {
             forwarded: table::MESSAGES_FORWARDED.counter(&[]),
             reassigned: table::MESSAGES_PASSED_ON.counter(&[]),
             unmatched: table::MESSAGES_UNMATCHED.counter(&[]),
+            delayed_published: table::DELAYED_PUBLISHED.counter(&[]),
             receipts_published: table::RECEIPTS_PUBLISHED.counter(&[]),
             receipts_dropped: table::RECEIPTS_DROPPED.counter(&[]),
             delivery_latency: LatencyProbe::new(
@@ -132,6 +135,7 @@ impl DropCounters {
             outdated: dropped("outdated"),
             disk_low: dropped("disk_low"),
             retained_full: dropped("retained_full"),
+            delay_refused: dropped("delay_refused"),
             tenant_quota: dropped("tenant_quota"),
             publisher_closed: dropped("publisher_closed"),
             refused: dropped("refused"),
@@ -166,6 +170,7 @@ pub fn cluster_meters(has_certificate: bool) -> rollcall_cluster::meters::Cluste
         inbox_dropped: table::MESSAGES_DROPPED.counter(&["inbox_full"]),
         inbox_expired: table::MESSAGES_DROPPED.counter(&["expired"]),
         inbox_discarded: table::MESSAGES_DROPPED.counter(&["session_ended"]),
+        delay_refused: table::MESSAGES_DROPPED.counter(&["delay_refused"]),
         inbox_cancelled: table::MESSAGES_DROPPED.counter(&["cancelled"]),
         inbox_damaged: table::MESSAGES_DROPPED.counter(&["damaged"]),
         receipts_dropped: table::RECEIPTS_DROPPED.counter(&[]),

@@ -51,6 +51,7 @@ const DROP_REASON_LABEL: LabelSpec = label(
         "cancelled",
         "refused",
         "damaged",
+        "delay_refused",
     ]),
 );
 const HANDSHAKE_REASON_LABEL: LabelSpec = label(
@@ -213,7 +214,8 @@ table! {
         `tenant_quota`: refused by a quota of the tenant. \
         `publisher_closed`: unacknowledged, and still held back when the publisher's connection ended. \
         `session_ended`: queued at a clean start, expiry or purge. `cancelled`: by an operator. `refused`: a \
-        persistent session answered with an error code. `damaged`: no replica could read it from its disk any more.";
+        persistent session answered with an error code. `damaged`: no replica could read it from its disk any more. \
+        `delay_refused`: a delayed message had an invalid topic, or was beyond a limit in `delayed`.";
     MESSAGES_UNMATCHED: "rollcall_messages_unmatched_total", Counter, "messages", [],
         "Published messages that nobody got, because no subscription matched. Retained messages and receipts do not count.";
     RECEIPTS_PUBLISHED: "rollcall_receipts_published_total", Counter, "receipts", [], "Receipts that this node has published.";
@@ -233,12 +235,17 @@ table! {
     INBOXES: "rollcall_inboxes", Gauge, "inboxes", [],
         "Inboxes in the shards that this node leads. Sum over all nodes for the cluster's total.";
     INBOX_MESSAGES: "rollcall_inbox_messages", Gauge, "messages", [],
-        "Queued and retained messages in the shards that this node leads. A message for several sessions counts \
+        "Queued, retained and delayed messages in the shards that this node leads. A message for several sessions counts \
         once.";
     INBOX_BYTES: "rollcall_inbox_bytes", Gauge, "bytes", [],
-        "Size of the queued and retained messages in the shards that this node leads, in memory and on disk.";
+        "Size of these messages, in memory and on disk.";
     RETAINED: "rollcall_retained_messages", Gauge, "messages", [],
         "Retained messages in the shards that this node leads.";
+    DELAYED: "rollcall_delayed_messages", Gauge, "messages", [],
+        "Delayed messages that wait. Only the leader of shard 1 reports them, so sum over all nodes.";
+    DELAYED_BYTES: "rollcall_delayed_bytes", Gauge, "bytes", [], "Size of these messages, in memory and on disk.";
+    DELAYED_PUBLISHED: "rollcall_delayed_published_total", Counter, "messages", [],
+        "Delayed messages that this node has published when they were due.";
     INBOX_SPILLED: "rollcall_inbox_spilled_total", Counter, "messages", [],
         "Messages that this node spilled from memory to disk (`inbox.max_memory`).";
 }

@@ -54,6 +54,7 @@ fields! {
     node::ForwardOpen { node: NodeId }
     node::GroupStreamOpen { node: NodeId }
     node::TenantStorageRequest { shard: GroupId, index: LogIndex }
+    node::DelayedMessagesRequest { index: LogIndex }
     node::GroupDepthsRequest { shard: GroupId, index: LogIndex }
     node::GroupMessagesRequest { shard: GroupId, index: LogIndex }
     roster::RosterBatch { node: NodeId, node_epoch: NodeEpoch }
@@ -155,6 +156,7 @@ impl shard::shard_command::Kind {
             Self::Enqueue(enqueue) => Some(&enqueue.message),
             Self::ReceiveQos2(receive) => Some(&receive.message),
             Self::Retain(retain) => Some(&retain.message),
+            Self::Delay(delay) => Some(&delay.message),
             Self::Open(_)
             | Self::Acknowledge(_)
             | Self::CompleteQos2(_)
@@ -169,6 +171,8 @@ impl shard::shard_command::Kind {
             | Self::RetryDeadLetters(_)
             | Self::Cancel(_)
             | Self::ConfirmReceipts(_)
+            | Self::AdvanceDelayed(_)
+            | Self::CancelDelayed(_)
             | Self::DiscardBodies(_) => None,
         }
     }

@@ -39,6 +39,10 @@ pub enum ClusterError {
         "there are as many retained messages as there may be: remove some, or raise retained.max_messages or retained.max_bytes"
     )]
     TooManyRetained,
+    #[error(
+        "there are as many delayed messages as there may be: cancel some, or raise delayed.max_messages or delayed.max_bytes"
+    )]
+    TooManyDelayed,
     #[error("the queue of a shared group on this topic is full: try again when its members have caught up")]
     QueueFull,
     #[error("the tenant has reached its quota {}", quota_name(*.0))]

@@ -72,6 +72,15 @@ impl NodeLeases {
         }
     }
 
+    /// Waits until the route lease has been invalid at any time since the first poll.
+    pub(crate) async fn wait_for_route_lease_lapse(&self) {
+        // After a pause of the process, the lease may be valid again by the time that this task runs.
+        let lapse_count = self.lapse_count();
+        while self.may_route() && self.lapse_count() == lapse_count {
+            tokio::time::sleep(self.route_lease_remaining()).await;
+        }
+    }
+
     /// Returns whether the node lease is valid. That of the roster's only voter does not expire.
     pub fn may_keep_connections(&self) -> bool {
         let expiry_ns = self.node_expiry_ns.get();

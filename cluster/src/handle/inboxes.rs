@@ -23,7 +23,7 @@ use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::shard::nonce::nonce_for;
 use crate::shard::read::InboxLocator;
-use crate::shard::{InboxDepth, InboxReader, RetainedReadPoint, ShardResponseFuture, ShardRouter};
+use crate::shard::{InboxDepth, InboxReader, PublishSource, RetainedReadPoint, ShardResponseFuture, ShardRouter};
 
 /// What a granted claim entitles its connection to open.
 #[derive(Debug, Clone, Copy)]
@@ -95,7 +95,12 @@ impl Inboxes {
     }
 
     /// Appends a message to inboxes with one command per shard, and returns a future for each command.
-    pub fn enqueue(&self, message: &Message, targets: Vec<ShardTargets>) -> Vec<ShardResponseFuture> {
+    pub fn enqueue(
+        &self,
+        message: &Message,
+        targets: Vec<ShardTargets>,
+        source: PublishSource,
+    ) -> Vec<ShardResponseFuture> {
         if targets.is_empty() {
             return Vec::new();
         }
@@ -103,7 +108,7 @@ impl Inboxes {
         let expires_in_ms = remaining_lifetime_ms(message);
         let enqueue = |ShardTargets { shard, targets }| {
             let enqueue = Enqueue { message: body.clone(), targets, expires_in_ms, origin: None, copy_as_of: 0 };
-            self.shards.publish(GroupId(shard), shard_command::Kind::Enqueue(enqueue))
+            self.shards.publish(GroupId(shard), shard_command::Kind::Enqueue(enqueue), source)
         };
         targets.into_iter().map(enqueue).collect()
     }

@@ -9,6 +9,8 @@ use futures_util::future::BoxFuture;
 use openraft::Instant as _;
 use rollcall_schema::ids::{GroupId, LogIndex, NodeId};
 use rollcall_schema::roster::NodeState;
+use rollcall_state::delayed::DELAYED_SHARD;
+use rollcall_state::inbox::BodyTotals;
 use rollcall_state::roster::Roster;
 use rollcall_storage::RaftLogStats;
 use rollcall_util::clock::boottime;
@@ -94,6 +96,8 @@ pub struct ShardTotals {
     pub bytes: u64,
     /// The number of retained messages.
     pub retained: usize,
+    /// The number and size of the delayed messages, which also count among the stored bodies.
+    pub delayed: BodyTotals,
 }
 
 impl RaftGroupStatus {
@@ -304,6 +308,9 @@ impl ClusterStatus {
             sum.messages += shard.body_count();
             sum.bytes += shard.body_bytes();
             sum.retained += shard.retained_count();
+            if group.group_id == DELAYED_SHARD {
+                sum.delayed = shard.delayed_totals();
+            }
         }
         sum
     }

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use openraft::errors::{Fatal, RaftError};
 use rollcall_schema::roster::ShardPlacement;
+use rollcall_state::delayed::DELAYED_SHARD;
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::BODY_FILES;
 use rollcall_storage::RepairMarker;
@@ -36,7 +37,9 @@ use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::low_disk::ReplicaAdmission;
 use crate::replica::RosterReplica;
 use crate::shard::cleanup::ShardCleanupTask;
+use crate::shard::delayed::DelayedTask;
 use crate::shard::handoff::HandoffTask;
+use crate::shard::outbox::Outbox;
 use crate::shard::receipts::ReceiptTask;
 use crate::shard::{ShardReplica, ShardRouter};
 use crate::transport::peers::PeerConnections;
@@ -201,13 +204,16 @@ impl ShardManager {
         }
     }
 
-    /// Spawns the handoff, receipt and cleanup tasks of a shard, which work while this node leads it.
+    /// Spawns the tasks of a shard that work while this node leads it.
     fn spawn_leader_tasks(&self, group: &RaftGroup, replica: Arc<ShardReplica>) {
         let shards = self.shards.clone();
         let handoff = HandoffTask { shards: shards.clone(), replica: replica.clone() };
         self.spawn_leader_task("shard handoff", group, handoff);
-        let receipts = ReceiptTask { shards: shards.clone(), replica: replica.clone() };
-        self.spawn_leader_task("shard receipts", group, receipts);
+        let outbox = Outbox { shards: shards.clone(), replica: replica.clone() };
+        self.spawn_leader_task("shard receipts", group, ReceiptTask { outbox: outbox.clone() });
+        if group.group_id == DELAYED_SHARD {
+            self.spawn_leader_task("delayed messages", group, DelayedTask { outbox, published_up_to: None });
+        }
         let roster = self.replica.clone();
         let proposals = self.proposals.clone();
         let cleanup = ShardCleanupTask { shards, roster, proposals, replica, next_page: 0, last_origin: None };

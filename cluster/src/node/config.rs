@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rollcall_schema::ids::GroupId;
 use rollcall_schema::roster::{ConnectionLimits, NodePresenceConfig, PresenceSettings};
-use rollcall_schema::shard::{InboxLimits, RetainedLimits};
+use rollcall_schema::shard::{DelayedLimits, InboxLimits, RetainedLimits};
 use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_state::shard_map::ShardMap;
 use rollcall_state::shared_group::SharedGroupDefaults;
@@ -110,6 +110,10 @@ pub struct ClusterNodeConfig {
     pub shared: SharedGroupDefaults,
     /// `retained.max_messages` and `retained.max_bytes`, for the whole cluster.
     pub retained_limits: RetainedLimits,
+    /// `delayed.max_messages` and `delayed.max_bytes`.
+    pub delayed_limits: DelayedLimits,
+    /// `delayed.max_delay`.
+    pub max_delay: Duration,
     /// `inbox.max_memory`: how much memory message bodies may take before they are spilled to disk.
     pub inbox_memory_bytes: u64,
     /// `node.max_memory`, and how close the node is to it.

@@ -19,9 +19,11 @@ pub struct ClusterMetrics {
     pub inbox_discarded: Counter,
     /// The messages that operators have cancelled in those shards.
     pub inbox_cancelled: Counter,
-    /// The deliveries and retained messages that those shards have given up, because no replica could read them.
+    /// The deliveries, and retained and delayed messages, that those shards have given up, because no replica could read them.
     pub inbox_damaged: Counter,
     pub receipts_dropped: Counter,
+    /// The delayed messages of local publishers that did not fit into the limits.
+    pub delay_refused: Counter,
     /// The messages that were deleted with the queue of an ended group.
     pub group_deleted: Counter,
     /// The messages that groups have given up on.
@@ -62,6 +64,7 @@ impl Default for ClusterMetrics {
             inbox_cancelled: Counter::noop(),
             inbox_damaged: Counter::noop(),
             receipts_dropped: Counter::noop(),
+            delay_refused: Counter::noop(),
             group_deleted: Counter::noop(),
             group_dead_letters: Counter::noop(),
             group_rejections: Counter::noop(),

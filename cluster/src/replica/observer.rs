@@ -8,6 +8,7 @@ use rollcall_schema::ids::{GroupId, NodeEpoch};
 use rollcall_schema::node::ActivitySample;
 use rollcall_schema::roster::{Release, TenantQuota};
 use rollcall_schema::shard::{DeadLetterReason, PendingReceipt};
+use rollcall_state::delayed::DelayedMessage;
 use rollcall_state::inbox::ShardEffects;
 use rollcall_state::roster::RosterEffects;
 use rollcall_state::shared_group::GroupQueue;
@@ -75,6 +76,10 @@ pub trait ClusterObserver: Send + Sync + 'static {
     }
     /// Publishes receipts. The result is false if they must be published again.
     fn publish_receipts(&self, _receipts: Vec<DeliveryReceipt>) -> BoxFuture<'static, bool> {
+        Box::pin(std::future::ready(false))
+    }
+    /// Publishes delayed messages that are due, in order. The result is false if they must be published again.
+    fn publish_delayed(&self, _messages: Vec<DelayedMessage>) -> BoxFuture<'static, bool> {
         Box::pin(std::future::ready(false))
     }
 

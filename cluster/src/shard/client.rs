@@ -197,6 +197,9 @@ impl BatchListener for ShardClient {
                 if let shard_outcome::Kind::QueueFull(_) = outcome {
                     self.env.config.meters.group_rejections.increment(1);
                 }
+                if let shard_outcome::Kind::DelayedFull(_) = outcome {
+                    self.removals.report_refused_delay(&self.env.config.meters);
+                }
                 let ordering_permit = reply
                     .retained_by
                     .map(|connection| self.ordering_permits.issue((number, at as u32), index, connection));

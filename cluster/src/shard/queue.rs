@@ -10,14 +10,24 @@ use tokio::sync::{Notify, oneshot, watch};
 use super::in_flight::InFlightPermit;
 use super::response::ShardResponse;
 
+/// Who has published a message. That decides when its command is obsolete, after this node's lease has lapsed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum PublishSource {
+    /// The command is obsolete if the client has left this node.
+    #[default]
+    Client,
+    /// A delayed message is due, and its client may be anywhere. The command is obsolete if nobody waits for it any more.
+    DelayQueue,
+}
+
 /// The reply channel of a shard command, with what is needed to decide whether the command is still wanted.
 #[derive(Debug)]
 pub(crate) struct ReplySlot {
     pub sender: oneshot::Sender<ShardResponse>,
     /// For a retained message, the connection that has published it, or 0 if there is none.
     pub retained_by: Option<u64>,
-    /// Whether the command is a client's publish, which is obsolete if the client has moved to another node.
-    pub is_publish: bool,
+    /// Set if the command is a publish that can become obsolete.
+    pub source: Option<PublishSource>,
     /// Counts the command's message until the command is settled or dropped.
     pub in_flight: Option<InFlightPermit>,
 }
@@ -25,7 +35,7 @@ pub(crate) struct ReplySlot {
 impl ReplySlot {
     /// Returns the slot of a command whose response nobody waits for.
     pub(crate) fn unused() -> Self {
-        ReplySlot { sender: oneshot::channel().0, retained_by: None, is_publish: false, in_flight: None }
+        ReplySlot { sender: oneshot::channel().0, retained_by: None, source: None, in_flight: None }
     }
 }
 

@@ -16,6 +16,7 @@ const OVERFLOW_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct RemovalReporter {
     overflow_warnings: LogThrottle,
     receipt_warnings: LogThrottle,
+    delay_warnings: LogThrottle,
 }
 
 impl RemovalReporter {
@@ -33,11 +34,21 @@ impl RemovalReporter {
         }
     }
 
+    /// Reports a delayed message that the shard has refused. At QoS 0, its publisher does not learn of that.
+    pub(super) fn report_refused_delay(&self, meters: &ClusterMetrics) {
+        meters.delay_refused.increment(1);
+        if self.delay_warnings.allows(OVERFLOW_WARNING_INTERVAL) {
+            tracing::warn!(
+                "refused a delayed message, and possibly others: delayed.max_messages or delayed.max_bytes is reached"
+            );
+        }
+    }
+
     /// Reports all other removals, and the receipts that were dropped.
     pub(super) fn report_removals(&self, effects: &ShardEffects, meters: &ClusterMetrics) {
         meters.inbox_expired.increment(effects.expired_messages);
         meters.inbox_discarded.increment(effects.ended_inboxes.iter().map(|(_, messages)| messages).sum());
-        meters.inbox_cancelled.increment(effects.cancellations.len() as u64);
+        meters.inbox_cancelled.increment(effects.cancellations.len() as u64 + effects.cancelled_delayed_messages);
         meters.inbox_damaged.increment(effects.damaged_messages);
         meters.receipts_dropped.increment(effects.dropped_receipts);
         if effects.dropped_receipts > 0 && self.receipt_warnings.allows(OVERFLOW_WARNING_INTERVAL) {

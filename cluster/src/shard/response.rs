@@ -47,7 +47,8 @@ impl ShardResponse {
 ///
 /// It fails with [`ClusterError::Superseded`] if the command was rejected because its node epoch or session epoch had
 /// ended. It fails with [`ClusterError::NodeNotUp`] if this node's epoch ends before the response, and then the command
-/// may have been applied. It fails with [`ClusterError::QueueFull`] if the queue of a group has rejected the message.
+/// may have been applied. It fails with [`ClusterError::QueueFull`] if the queue of a group has rejected the message,
+/// and with [`ClusterError::TooManyDelayed`] if a delayed message does not fit.
 #[derive(Debug)]
 pub struct ShardResponseFuture(pub(super) Option<oneshot::Receiver<ShardResponse>>);
 
@@ -59,6 +60,7 @@ impl Future for ShardResponseFuture {
         Poll::Ready(match ready!(Pin::new(receiver).poll(cx)) {
             Ok(ShardResponse { outcome: shard_outcome::Kind::Stale(_), .. }) => Err(ClusterError::Superseded),
             Ok(ShardResponse { outcome: shard_outcome::Kind::QueueFull(_), .. }) => Err(ClusterError::QueueFull),
+            Ok(ShardResponse { outcome: shard_outcome::Kind::DelayedFull(_), .. }) => Err(ClusterError::TooManyDelayed),
             Ok(response) => Ok(response),
             Err(_) => Err(ClusterError::NodeNotUp),
         })

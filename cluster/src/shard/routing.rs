@@ -131,6 +131,9 @@ fn shard_of_command(map: &ShardMap, command: &ShardCommand) -> Option<GroupId> {
         }
         Kind::ConfirmHandoffs(_)
         | Kind::ConfirmReceipts(_)
+        | Kind::Delay(_)
+        | Kind::AdvanceDelayed(_)
+        | Kind::CancelDelayed(_)
         | Kind::Sweep(_)
         | Kind::ForgetOrigins(_)
         | Kind::DiscardBodies(_) => return None,

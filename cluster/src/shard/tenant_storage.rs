@@ -18,6 +18,7 @@ use rollcall_schema::node::{StoredByTenant, TenantStorageReply, TenantStorageReq
 use rollcall_schema::roster::TenantQuota;
 use rollcall_schema::shard::InboxTarget;
 use rollcall_schema::shard::{RetainedLimits, ShardTargets, SweepExpired, shard_command};
+use rollcall_state::delayed::DELAYED_SHARD;
 use rollcall_state::shared_group::tenant_of_inbox;
 use rollcall_state::tenants::TenantQuotas;
 use rollcall_util::clock::boottime;
@@ -115,12 +116,32 @@ impl TenantStorage {
         let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Ok(()) };
         let targets = inboxes.iter().flat_map(|shard| &shard.targets);
         let copies = targets.filter(|target| tenant_of_inbox(&target.client_id) == Some(tenant)).count() as u64;
+        self.reserve_copies(tenant, message, copies, priority, inboxes.iter().map(ShardTargets::shard))
+    }
+
+    /// Like [`Self::reserve_queued`], for a delayed message.
+    ///
+    /// # Errors
+    /// As [`Self::reserve_queued`].
+    pub fn reserve_delayed(&self, message: &Message) -> Result<(), StorageRefusal> {
+        let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Ok(()) };
+        self.reserve_copies(tenant, message, 1, StoragePriority::Refusable, [DELAYED_SHARD])
+    }
+
+    fn reserve_copies(
+        &self,
+        tenant: &str,
+        message: &Message,
+        copies: u64,
+        priority: StoragePriority,
+        shards: impl IntoIterator<Item = GroupId>,
+    ) -> Result<(), StorageRefusal> {
         let Some((account, cost, allowance)) = self.queue_cost(tenant, message, copies, priority) else {
             return Ok(());
         };
         let mut account = account.lock();
         check_queue_room(&mut account, cost, allowance)?;
-        account.charge(cost, inboxes.iter().map(ShardTargets::shard));
+        account.charge(cost, shards);
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! The shard state machine, which stores retained messages and the inboxes of persistent sessions.
+//! The shard state machine, which stores retained and delayed messages, and the inboxes of persistent sessions.
 //!
 //! An *inbox* is the queue of QoS 1 and 2 messages that a persistent session has yet to receive. Its life is a sequence
 //! of commands in the shard's Raft log:
@@ -11,7 +11,8 @@
 //! 5. Whichever command ends a delivery also decides its receipt, which stays queued until `ConfirmReceipts`.
 //!
 //! `SetRetained` sets or removes the retained message of a topic. The queue of a [shared
-//! subscription](crate::shared_group) is an inbox too, and so are its dead letters.
+//! subscription](crate::shared_group) is an inbox too, and so are its dead letters. The module `delayed` has the commands
+//! for delayed messages.
 //!
 //! [`Shard::apply`] is a pure function of the log: the same entries give the same state on every replica. It uses no
 //! clock (time comes with the entry), no random numbers and no hash order. Whether a message body is in memory or
@@ -21,6 +22,7 @@
 
 mod bodies;
 mod body_table;
+mod delayed;
 mod effects;
 mod entries;
 mod extras;
@@ -69,6 +71,7 @@ pub use retained::{RetainedItem, RetainedPage};
 pub use split::ChildShard;
 pub use target_tables::target_lists_mut;
 
+use delayed::DelayQueue;
 use effects::{done, stale, wrap_outcome};
 use origins::HandoffDeduplicator;
 use receipts::ReceiptQueue;
@@ -108,6 +111,8 @@ pub struct Shard {
     handoffs: SortedMap<u64, Arc<Handoff>>,
     next_handoff_number: u64,
     receipts: ReceiptQueue,
+    /// Empty, except in [`crate::delayed::DELAYED_SHARD`].
+    delayed: DelayQueue,
     /// Deduplicates handoffs: the QoS 2 messages and wills that other shards and the roster pass to this shard.
     origins: HandoffDeduplicator,
     /// Detects outdated copies of retained messages.
@@ -135,6 +140,7 @@ impl Shard {
             handoffs: SortedMap::default(),
             next_handoff_number: 1,
             receipts: ReceiptQueue::default(),
+            delayed: DelayQueue::default(),
             origins: HandoffDeduplicator::default(),
             retained_order: OutdatedRetainedDetector::default(),
             recent_writes: RecentRetainedWrites::default(),
@@ -262,6 +268,9 @@ impl Shard {
             Some(Kind::Cancel(cancel)) => self.cancel(cancel, effects),
             Some(Kind::ConfirmReceipts(confirm)) => self.confirm_receipts(confirm),
             Some(Kind::DiscardBodies(discard)) => self.discard_bodies(discard, effects),
+            Some(Kind::Delay(delay)) => self.delay(delay),
+            Some(Kind::AdvanceDelayed(advance)) => self.advance_delayed(advance),
+            Some(Kind::CancelDelayed(cancel)) => self.cancel_delayed(cancel, effects),
             // A command that is unknown to this version changes nothing.
             None => stale(),
         }
@@ -306,6 +315,7 @@ pub fn is_client_publish(command: &ShardCommand) -> bool {
     match &command.kind {
         Some(shard_command::Kind::Enqueue(enqueue)) => enqueue.origin.is_none(),
         Some(shard_command::Kind::Retain(retain)) => retain.origin.is_none(),
+        Some(shard_command::Kind::Delay(_)) => true,
         Some(_) | None => false,
     }
 }

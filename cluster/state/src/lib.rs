@@ -2,7 +2,7 @@
 //!
 //! - [`roster`] is replicated to every node. It holds nodes, sessions, subscriptions, wills, shard placements and the
 //!   registry.
-//! - [`inbox`] has the state of a shard: retained messages and the inboxes of persistent sessions.
+//! - [`inbox`] has the state of a shard: retained and [`delayed`] messages, and the inboxes of persistent sessions.
 //! - [`shard_map`] says which shard has a key, and plans splits.
 //! - [`routes`], [`targets`] and [`delivery_options`] derive from the roster where a publish goes.
 //! - [`shared_group`] has the queues of shared subscriptions, and decides which member gets each message.
@@ -13,6 +13,7 @@
 //! `rollcall-cluster` feeds committed Raft entries to the `apply` methods, and acts on the effects that they return.
 
 pub mod batch_history;
+pub mod delayed;
 pub mod delivery_options;
 pub mod flat_map;
 pub mod generation;

@@ -45,6 +45,10 @@ pub struct SessionConfig {
     pub drops_forbidden: bool,
     /// Whether clients may make shared subscriptions.
     pub shared_subscriptions_available: bool,
+    /// Whether `$queue/FILTER` stands for `$share/$queue/FILTER`.
+    pub queue_subscriptions: bool,
+    /// Whether the caller delays the messages for `$delayed/SECONDS/TOPIC`. A will cannot have such a topic then.
+    pub delayed_publishing: bool,
     /// The maximum number of levels in a filter. Each level costs time and memory on every node.
     pub max_topic_levels: usize,
     /// The maximum number of QoS 1 and 2 publishes that a client may have in flight.
@@ -97,6 +101,8 @@ impl Default for SessionConfig {
             accepts_v5: true,
             drops_forbidden: false,
             shared_subscriptions_available: true,
+            queue_subscriptions: false,
+            delayed_publishing: false,
             max_topic_levels: 128,
             receive_maximum: NonZeroU16::MIN.saturating_add(99),
             topic_alias_maximum: 16,

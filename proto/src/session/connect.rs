@@ -10,6 +10,7 @@ use super::{
     SessionStage, timers::IdleTimer,
 };
 use crate::client_id::ClientIdBuf;
+use crate::delay::is_delayed;
 use crate::packet::{ConnAck, Connect, Packet, PacketId, QoS, Version, Will};
 use crate::properties::ConnAckProperties;
 use crate::reason::{DisconnectReason, ReasonCode};
@@ -78,6 +79,12 @@ impl Session {
         }
         self.check_client_id(connect)?;
         if let Some(will) = &connect.will {
+            // A tenant's prefix is assumed to count, because tenants can be switched on before the will is published.
+            if self.config.delayed_publishing && is_delayed(&will.topic, true) {
+                let detail = Some("a will cannot have a $delayed/ topic: use the Will Delay Interval of MQTT 5");
+                let refusal = ConnectRejection::new(DisconnectReason::BadWillMessage, ReasonCode::TopicNameInvalid);
+                return Err(ConnectRejection { detail, ..refusal });
+            }
             check_will(will, &self.config)
                 .map_err(|code| ConnectRejection::new(DisconnectReason::BadWillMessage, code))?;
         }

@@ -8,8 +8,7 @@ use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use rollcall_api::messages::{PayloadEncoding, PublishRequest};
 use rollcall_cluster::Cluster;
-use rollcall_core::router::Router;
-use rollcall_proto::message::Message;
+use rollcall_core::router::{InternalPublish, Router};
 use rollcall_proto::reason::ReasonCode;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -17,7 +16,7 @@ use serde_json::{Map, Value, json};
 use crate::deferred::Deferred;
 use crate::extract::ApiJson;
 use crate::problem::Problem;
-use crate::publish::{publish_and_await_confirmation, requested_message};
+use crate::publish::{publish_prepared, requested_message, with_requested_delay};
 use crate::settings::ApiSettings;
 
 /// The maximum number of messages in one request to `/api/v5/publish/bulk`.
@@ -39,7 +38,7 @@ pub struct EmqxPublishRequest {
 
 impl EmqxPublishRequest {
     /// Converts an EMQX publish request into an MQTT message, with the same validation as `/api/v1/publish`.
-    fn into_message(self, settings: &ApiSettings) -> Result<Arc<Message>, Problem> {
+    fn into_publish(self, settings: &ApiSettings, router: &Router) -> Result<InternalPublish, Problem> {
         let mut properties = self.properties.unwrap_or_default();
         if let Some(Value::Object(user)) = properties.get("user_properties") {
             let listed = user.iter().map(|(name, value)| json!({ "name": name, "value": value })).collect();
@@ -55,7 +54,8 @@ impl EmqxPublishRequest {
         });
         let native_request = PublishRequest::deserialize(native_request)
             .map_err(|error| Problem::invalid(format!("properties: {error}")))?;
-        requested_message(native_request, settings.max_message_bytes).map(|(_, message)| message)
+        let (_, message) = requested_message(native_request, settings.max_message_bytes)?;
+        with_requested_delay(router, message)
     }
 }
 
@@ -63,11 +63,11 @@ impl EmqxPublishRequest {
 async fn publish_message(
     cluster: &Deferred<Cluster>,
     router: &Deferred<Arc<Router>>,
-    message: Arc<Message>,
+    publish: InternalPublish,
 ) -> (StatusCode, Value) {
     let publishing = async {
         cluster.get()?.lifecycle().readiness().map_err(Problem::not_ready)?;
-        publish_and_await_confirmation(router.get()?.clone(), None, message).await
+        publish_prepared(router.get()?.clone(), None, publish).await
     };
     let reason_json = |code: ReasonCode, message: &str| json!({ "reason_code": code.byte(), "message": message });
     match publishing.await {
@@ -87,7 +87,7 @@ pub async fn publish_one(
     State(settings): State<Arc<ApiSettings>>,
     ApiJson(request): ApiJson<EmqxPublishRequest>,
 ) -> Result<(StatusCode, Json<Value>), Problem> {
-    let (status, result) = publish_message(&cluster, &router, request.into_message(&settings)?).await;
+    let (status, result) = publish_message(&cluster, &router, request.into_publish(&settings, router.get()?)?).await;
     Ok((status, Json(result)))
 }
 
@@ -104,7 +104,8 @@ pub async fn publish_bulk(
     if !(1..=MAX_BULK_MESSAGES).contains(&count) {
         return Err(Problem::invalid(format!("send 1 to {MAX_BULK_MESSAGES} messages")));
     }
-    let messages = request.into_iter().map(|request| request.into_message(&settings)).collect::<Result<Vec<_>, _>>()?;
+    let messages = request.into_iter().map(|request| request.into_publish(&settings, router.get()?));
+    let messages = messages.collect::<Result<Vec<_>, _>>()?;
     let mut highest_status = StatusCode::OK;
     let mut results = Vec::with_capacity(count);
     for message in messages {

@@ -20,6 +20,7 @@ use super::history::{SAMPLE_INTERVAL, SAMPLES_PER_MINUTE};
 use super::rates::CounterHistory;
 use super::sources::{MonitorFindings, WarningSources};
 use super::trends::{FreeSpaceHistory, StatusHistory, StatusSample};
+use super::unused_prefixes::unused_prefix_warnings;
 use super::warning::ClusterWarning;
 use super::{NODE_REPORT_QUERY, NodeReport, compare_settings, node, queue_limits, retained_topics};
 use crate::document::drift::DriftDetector;
@@ -76,6 +77,7 @@ pub(crate) async fn run_health_monitor(
         about_node.extend(free_space.filling_warning());
         about_node.extend(queue_limits::queue_limits_warning(&cluster));
         about_node.extend(retained_topics::disallowed_topic_warnings(&cluster));
+        about_node.extend(unused_prefix_warnings(&sources, &cluster, &monitoring.accounting.unused_prefixes).await);
         let settings_differences = settings_differences.clone();
         sources.findings.store(Arc::new(MonitorFindings { about_node, about_cluster, settings_differences }));
     }

@@ -26,6 +26,7 @@ use rollcall_core::accounting::drop_cause::DropCause;
 use rollcall_core::connection::{AdmissionError, ListenerContext, NewConnection, SessionlessClient};
 use rollcall_core::listener::handshake::AcceptedConnection;
 use rollcall_core::listener::transport::LayeredStream;
+use rollcall_core::router::{DelayError, InternalPublish};
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Publish, QoS, Version};
@@ -141,6 +142,10 @@ impl HttpPublisher {
             query.build_message(topic, payload, client.client_id().clone(), &self.listener.session_config)?;
         message.username = client.username.clone();
         client.map_message(&mut message);
+        let router = self.listener.router.clone();
+        let delay =
+            if self.listener.session_config.delayed_publishing { router.take_delay(&mut message) } else { Ok(None) };
+        let mut delay = delay.map_err(|error| invalid_parameter("topic", error))?;
         if !client
             .may_publish(&message)
             .await
@@ -156,9 +161,15 @@ impl HttpPublisher {
         client.wait_for_tenant_rates(&message).await;
         let client_id = self.listener.router.direct_recipient(&message.topic, p2p_recipient);
         message.retain &= client_id.is_none();
-        let router = self.listener.router.clone();
+        if let Some(details) = &mut delay {
+            if client_id.is_some() {
+                return Err(invalid_parameter("topic", DelayError::DirectMessage));
+            }
+            details.publisher = Some(client.delayed_publisher(&self.listener, &message));
+        }
+        let publish = InternalPublish { delay, ..message.into() };
         let publishing = async move {
-            if let Some(mut routed) = router.publish(client_id.as_deref(), &Arc::new(message)).await? {
+            if let Some(mut routed) = router.publish_prepared(client_id.as_deref(), publish).await? {
                 routed.wait_for_confirmation().await?;
             }
             Ok::<_, ClusterError>(())

@@ -1,4 +1,4 @@
-//! The `[inbox]`, `[retained]` and `[disk]` sections: the limits on stored messages.
+//! The `[inbox]`, `[retained]`, `[delayed]` and `[disk]` sections: the limits on stored messages.
 
 use std::time::Duration;
 
@@ -49,6 +49,22 @@ config_section! {
         pub max_messages: u64,
         /// Like `max_messages`, in bytes.
         #[config(size(MIB, 1024 * TIB), default = "64GiB")]
+        pub max_bytes: u64,
+    }
+}
+
+config_section! {
+    /// The `[delayed]` section: the cluster-wide limits on delayed messages.
+    pub struct DelayedSection {
+        /// Maximum delay of a message.
+        #[config(duration(SECOND, 3_650 * DAY), default = "50d")]
+        pub max_delay: Duration,
+        /// Maximum messages that wait in the cluster. One tenant can take at most seven eighths of the room that the others
+        /// leave.
+        #[config(integer(1, 1_000_000_000), default = "2000000")]
+        pub max_messages: u64,
+        /// Like `max_messages`, in bytes. Any value is capped at an eighth of the disk.
+        #[config(size(KIB, TIB), default = "1GiB")]
         pub max_bytes: u64,
     }
 }

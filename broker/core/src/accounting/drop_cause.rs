@@ -60,6 +60,7 @@ pub enum DropCause {
     LinkFull,
     NoMember,
     Outdated,
+    DelayRefused,
 }
 
 impl DropCause {
@@ -84,6 +85,7 @@ impl DropCause {
             DropCause::LinkFull => "link_full",
             DropCause::NoMember => "no_member",
             DropCause::Outdated => "outdated",
+            DropCause::DelayRefused => "delay_refused",
         }
     }
 
@@ -117,6 +119,9 @@ impl DropCause {
             DropCause::LinkFull => "The client published QoS 0 messages for a node that did not respond.",
             DropCause::NoMember => "The client published for a shared subscription that had no member left.",
             DropCause::Outdated => "Retained messages of the client reached a node after newer ones.",
+            DropCause::DelayRefused => {
+                "The client's topic was not $delayed/SECONDS/TOPIC, the delay was too long, or an upgrade is not finalized."
+            }
         }
     }
 
@@ -131,6 +136,7 @@ impl DropCause {
             DropCause::AuthorizerUnavailable => Some("access.http.acl_url"),
             DropCause::DiskLow => Some("disk.reserve"),
             DropCause::RetainedFull => Some("retained.max_messages"),
+            DropCause::DelayRefused => Some("delayed.max_delay"),
             DropCause::LinkFull => Some("cluster.link_window"),
             DropCause::Offline
             | DropCause::Expired
@@ -159,6 +165,7 @@ impl DropCause {
             | DropCause::TooLargeToPublish
             | DropCause::AuthorizerUnavailable
             | DropCause::TenantQuota
+            | DropCause::DelayRefused
             | DropCause::RetainedFull => true,
             DropCause::Offline
             | DropCause::Expired
@@ -196,6 +203,7 @@ impl DropCause {
             DropCause::LinkFull => Some(&counters.link_full),
             DropCause::NoMember => Some(&counters.no_member),
             DropCause::Outdated => Some(&counters.outdated),
+            DropCause::DelayRefused => Some(&counters.delay_refused),
         }
     }
 }

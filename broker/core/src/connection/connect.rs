@@ -333,7 +333,7 @@ impl Connection {
             self.client.authorization.principal(&self.client.session, &listener.access, self.client.peername.ip());
         // Older nodes would drop the field, and their rosters would differ.
         let is_checked = !principal.is_superuser && listener.cluster.roster().level() >= WILL_REVOCATION;
-        is_checked.then(|| listener.access.allows_will_without_policy(principal, will))
+        is_checked.then(|| listener.access.allows_without_policy(principal, &will.topic, will.qos, will.retain))
     }
 
     pub(super) fn on_claim_response(&mut self, claimed: Result<ClaimOutcome, ClusterError>) {

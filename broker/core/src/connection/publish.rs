@@ -20,6 +20,7 @@ use rollcall_util::clock::boottime;
 
 use super::ClientHandle;
 use super::client::ClientState;
+use super::delay::{record_undelivered, refuse_delay, take_delay};
 use super::deliver::DeliveryState;
 use super::denial::record_denial;
 use super::publish_queue::{
@@ -32,7 +33,7 @@ use crate::accounting::denials::shorten;
 use crate::accounting::drop_cause::DropCause;
 use crate::accounting::publish_log::{PublishOutcome, RateLimit};
 use crate::plugin::PublishAction;
-use crate::router::{Backpressure, Qos2Receipt, RoutedPublish};
+use crate::router::{Backpressure, DelayError, Qos2Receipt, RoutedPublish};
 
 /// A connection may have this much in flight without waiting for room in a shard's queue. Otherwise a flood could keep a
 /// device's last retained state waiting until the device has left.
@@ -111,7 +112,7 @@ impl PublishState {
         &mut self,
         client: &mut ClientState,
         deliveries: &mut DeliveryState,
-        publish: InboundPublish,
+        mut publish: InboundPublish,
         has_left: bool,
     ) {
         match self.publisher(client).charge(&publish.message, has_left) {
@@ -122,6 +123,11 @@ impl PublishState {
                     .session
                     .disconnect_over_limit("it publishes faster than the listener's client_publish_rate");
             }
+        }
+        if client.listener.session_config.delayed_publishing
+            && let Err(error) = take_delay(client, &mut publish)
+        {
+            return refuse_delay(client, &publish, error);
         }
         if !may_publish(client, &publish.message) {
             reject_forbidden_publish(client, deliveries, &publish);
@@ -143,6 +149,9 @@ impl PublishState {
         if let Some(username) = client.authorization.proven_username(&client.session) {
             Arc::make_mut(&mut publish.message).username = username;
         }
+        if publish.delay.is_some() {
+            return self.handle_authorized_delay(client, deliveries, publish);
+        }
         let commit = match run_publish_hooks(client, deliveries, &publish.message) {
             PublishAction::Route => None,
             PublishAction::RouteAfter(done) => Some(CommitState::Dialect(done)),
@@ -156,7 +165,37 @@ impl PublishState {
             self.submit_retained(client, publish);
         } else if let Some(commit) = commit {
             self.queue.defer(DeferredInput::Publish(publish, commit));
-        } else if self.queue.is_idle() {
+        } else {
+            self.route_in_order(client, deliveries, publish);
+        }
+    }
+
+    /// Passes on an allowed publish that has a delay. It is not retained yet, and no dialect acts on it.
+    #[cold]
+    fn handle_authorized_delay(
+        &mut self,
+        client: &mut ClientState,
+        deliveries: &DeliveryState,
+        mut publish: InboundPublish,
+    ) {
+        if direct_recipient(client, &publish.message).is_some() {
+            return refuse_delay(client, &publish, DelayError::DirectMessage);
+        }
+        if has_looped(client, &publish.message) {
+            return client.acknowledge(publish.token, ReasonCode::Success);
+        }
+        if let Some(details) = &mut publish.delay {
+            let ClientState { authorization, session, listener, peername, .. } = client;
+            details.publisher =
+                Some(authorization.delayed_publisher(session, &listener.access, peername.ip(), &publish.message));
+        }
+        self.route_in_order(client, deliveries, publish);
+    }
+
+    /// Routes a publish now, or after the input that is waiting before it.
+    #[inline]
+    fn route_in_order(&mut self, client: &mut ClientState, deliveries: &DeliveryState, publish: InboundPublish) {
+        if self.queue.is_idle() {
             self.route(client, deliveries, publish);
         } else {
             self.queue.defer(DeferredInput::Publish(publish, CommitState::NotNeeded));
@@ -247,9 +286,12 @@ impl PublishState {
         let message = &publish.message;
         let recipient = direct_recipient(client, message);
         let batch = &mut self.publisher(client).batch;
-        let routed = match recipient {
-            Some(client_id) => router.route_to_session_in_order(batch, &client_id, message, receipt),
-            None => router.route(
+        let routed = match (&publish.delay, recipient) {
+            // The packet id of a QoS 2 message is not stored. That would be a commit in another shard, and if only that one
+            // succeeded, the retransmission would be taken for a duplicate.
+            (Some(details), _) => router.route_delayed(batch, message, details),
+            (None, Some(client_id)) => router.route_to_session_in_order(batch, &client_id, message, receipt),
+            (None, None) => router.route(
                 batch,
                 message,
                 receipt,
@@ -290,6 +332,9 @@ impl PublishState {
             (false, false) => PublishOutcome::Unmatched,
         };
         self.publisher(client).record(client, &message.topic, outcome);
+        if !routed.has_recipients {
+            record_undelivered(client, &message.topic);
+        }
         if let Some(permit) = retained.and_then(|retained| retained.ordering_permit) {
             routed.hold_permit(permit);
         }
@@ -391,14 +436,17 @@ fn run_publish_hooks(
     deliveries: &mut DeliveryState,
     message: &Arc<Message>,
 ) -> PublishAction {
-    if message.properties.is_some()
-        && let Some(detector) = &client.listener.loop_detector
-        && detector.has_looped(message)
-    {
+    if has_looped(client, message) {
         return PublishAction::Consume;
     }
     let Some(dialect) = client.listener.dialect.clone() else { return PublishAction::Route };
     dialect.on_publish(ClientHandle { client, deliveries }, message)
+}
+
+#[inline]
+fn has_looped(client: &ClientState, message: &Message) -> bool {
+    message.properties.is_some()
+        && client.listener.loop_detector.as_ref().is_some_and(|detector| detector.has_looped(message))
 }
 
 /// Returns the client id of the only recipient, if the dialect treats this as a direct message.
@@ -441,6 +489,7 @@ pub(super) fn count_denied_publish(client: &mut ClientState, topic: &str) {
     }
     client.count_drop(DropCause::PublishForbidden);
     log_publish(client, topic, PublishOutcome::Denied);
+    record_undelivered(client, topic);
 }
 
 /// Returns the receipt for a QoS 2 publish of a persistent session, whose shard deduplicates it by packet id.

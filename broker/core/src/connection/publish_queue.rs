@@ -16,7 +16,7 @@ use rollcall_proto::packet::PacketId;
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::session::{PublishToken, Session, SubscribeRequest};
 use rollcall_proto::tenant::Tenant;
-use rollcall_schema::shard::InboxTarget;
+use rollcall_schema::shard::{DelayDetails, InboxTarget};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio::time::{Sleep, sleep};
@@ -36,6 +36,8 @@ pub(super) struct InboundPublish {
     pub message: Arc<Message>,
     /// Set for a retained message once its shard has committed it.
     pub retained: Option<Box<RetainedCommit>>,
+    /// Set if the message is to be stored until it is due. It has its real topic then.
+    pub delay: Option<Box<DelayDetails>>,
 }
 
 /// What the commit of a retained message leaves for its routing.
@@ -369,6 +371,7 @@ pub(super) fn error_reason_code(error: &ClusterError) -> ReasonCode {
     match error {
         ClusterError::DiskFull
         | ClusterError::TooManyRetained
+        | ClusterError::TooManyDelayed
         | ClusterError::QueueFull
         | ClusterError::TenantQuota(_) => ReasonCode::QuotaExceeded,
         _ => ReasonCode::UnspecifiedError,
@@ -380,6 +383,7 @@ pub(super) fn describe_publish_error(error: &ClusterError) -> &'static str {
     match error {
         ClusterError::DiskFull => "a disk that would have to store the message is almost full (disk.reserve)",
         ClusterError::TooManyRetained => "no more messages can be retained (retained.max_messages, retained.max_bytes)",
+        ClusterError::TooManyDelayed => "no more messages can be delayed (delayed.max_messages, delayed.max_bytes)",
         ClusterError::QueueFull => "the queue of a shared subscription on this topic is full",
         ClusterError::TenantQuota(_) => "the tenant has reached a quota",
         _ => "the cluster could not store a publish",
@@ -399,7 +403,7 @@ mod tests {
             vec![0; payload_bytes],
             QoS::AtMostOnce,
         ));
-        InboundPublish { token: None, packet_id: None, message, retained: None }
+        InboundPublish { token: None, packet_id: None, message, retained: None, delay: None }
     }
 
     fn next_topic(queue: &mut PublishQueue) -> Option<String> {

@@ -14,8 +14,8 @@ use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet};
 use rollcall_proto::session::ConnectRequest;
 use rollcall_proto::session::{Session, SessionAction};
-use rollcall_proto::tenant::Tenant;
 use rollcall_proto::topic::TopicNameBuf;
+use rollcall_schema::shard::DelayedPublisher;
 use rollcall_util::clock::boottime;
 use tokio::time::sleep;
 use tokio::time::timeout;
@@ -41,11 +41,11 @@ pub enum AdmissionError {
 
 /// A client that has passed the same checks as a CONNECT. It claims no session, so it causes no takeover and no events.
 pub struct SessionlessClient {
-    client_id: ClientIdBuf,
     /// The name that the client has proved, or empty.
     pub username: ByteString,
     authorization: ClientAuthorization,
-    tenant: Option<Tenant>,
+    session: Session,
+    source: IpAddr,
     cluster: Cluster,
 }
 
@@ -89,22 +89,16 @@ impl SessionlessClient {
             return Err(Refusal::NotAuthorized.into());
         }
         let username = authorization.proven_username(&session).unwrap_or_default();
-        Ok(SessionlessClient {
-            client_id: session.client_id().clone(),
-            username,
-            authorization,
-            tenant: session.tenant().cloned(),
-            cluster: listener.cluster.clone(),
-        })
+        Ok(SessionlessClient { username, authorization, session, source, cluster: listener.cluster.clone() })
     }
 
     pub fn client_id(&self) -> &ClientIdBuf {
-        &self.client_id
+        self.session.client_id()
     }
 
     /// Gives a message as the client has sent it its full names.
     pub fn map_message(&self, message: &mut Message) {
-        let Some(tenant) = &self.tenant else { return };
+        let Some(tenant) = self.session.tenant() else { return };
         message.topic = TopicNameBuf::from_validated(tenant.full_name(&message.topic));
         if let Some(topic) = message.properties.as_mut().and_then(|properties| properties.response_topic.as_mut()) {
             *topic = tenant.full_name(topic).into();
@@ -113,7 +107,7 @@ impl SessionlessClient {
 
     /// Charges a message to the rates of the client's tenant, and waits for its turn.
     pub async fn wait_for_tenant_rates(&self, message: &Message) {
-        let Some(tenant) = &self.tenant else { return };
+        let Some(tenant) = self.session.tenant() else { return };
         loop {
             match self.cluster.tenants().rates.admit(&mut RateLimiter::default(), tenant, message) {
                 RateAdmission::After(wait) => return sleep(wait).await,
@@ -132,6 +126,11 @@ impl SessionlessClient {
         }
         let request = AccessRequest::to_publish(message);
         self.authorization.decide(request).resolve(request).await
+    }
+
+    /// Returns what is needed to check an allowed message again when its delay has passed.
+    pub fn delayed_publisher(&mut self, listener: &ListenerContext, message: &Message) -> DelayedPublisher {
+        self.authorization.delayed_publisher(&self.session, &listener.access, self.source, message)
     }
 }
 

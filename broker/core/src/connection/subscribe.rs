@@ -74,6 +74,10 @@ impl DeliveryState {
         retained_scans.into_iter().for_each(|scan| self.retained.push(scan));
         client.listener.meters.subscribe_seconds.record(started_at.elapsed());
         let SubscribeRequest { packet_id, filters, subscription_id, .. } = request;
+        let prefixes = &client.listener.monitoring.accounting.unused_prefixes;
+        for (filter, _) in &filters {
+            prefixes.record_subscription(&client.listener.access.listener, client.session.client_id(), filter);
+        }
         // Also after an error, because the subscriptions may have been applied anyway.
         if filters.iter().any(|(filter, _)| has_group_queue(client, filter)) {
             self.sync_group_memberships(client);

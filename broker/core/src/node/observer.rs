@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use rollcall_access::{AccessChanges, AccessDirectory};
 use rollcall_cluster::forward::{LinkMessage, Qos0Connections};
-use rollcall_cluster::{Cluster, ClusterObserver, DeliveryReceipt};
+use rollcall_cluster::{Cluster, ClusterObserver, DelayedMessage, DeliveryReceipt};
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::Message;
 use rollcall_proto::reason::DisconnectReason;
@@ -138,6 +138,12 @@ impl ClusterObserver for NodeObserver {
     fn publish_receipts(&self, receipts: Vec<DeliveryReceipt>) -> BoxFuture<'static, bool> {
         let router = self.router.clone();
         Box::pin(async move { router.publish_receipts(receipts).await.is_ok() })
+    }
+
+    fn publish_delayed(&self, messages: Vec<DelayedMessage>) -> BoxFuture<'static, bool> {
+        let router = self.router.clone();
+        let directory = self.directory.clone();
+        Box::pin(async move { router.publish_due(messages, &directory).await.is_ok() })
     }
 
     fn on_will(&self, message: Arc<Message>, qos0_connections: Option<Qos0Connections>) {

@@ -9,7 +9,7 @@ use rollcall_config::{self as config, Config, ListenerSection};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::session::{ClientIdPolicy, KeepAliveGrace, OverflowPolicy, SessionConfig};
 use rollcall_schema::roster::{ConnectionLimits, PresenceSettings};
-use rollcall_schema::shard::{self, InboxLimits, RetainedLimits};
+use rollcall_schema::shard::{self, DelayedLimits, InboxLimits, RetainedLimits};
 use rollcall_state::shared_group::{
     ErrorAckAction, QueueOverflow, ShareStrategy, SharedGroupDefaults, SharedGroupSettings,
 };
@@ -75,6 +75,11 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
             max_messages: config.retained.max_messages,
             max_bytes: config.retained.max_bytes,
         },
+        delayed_limits: DelayedLimits {
+            max_messages: config.delayed.max_messages,
+            max_bytes: config.delayed.max_bytes,
+        },
+        max_delay: config.delayed.max_delay,
         disk_reserve_bytes: config.disk.reserve,
         disk_stall_timeout: config.disk.stall_timeout,
         scrub_bytes_per_second: config.disk.scrub_rate,
@@ -215,6 +220,8 @@ pub(super) fn session_config(config: &Config, listener: &ListenerSection) -> Ses
         strict_topics: listener.strict_topics,
         publisher_properties: listener.publisher_properties,
         shared_subscriptions_available: true,
+        queue_subscriptions: listener.queue_subscriptions,
+        delayed_publishing: listener.delayed_publishing,
         max_topic_levels: listener.max_topic_levels,
         receive_maximum: NonZeroU16::new(config.session.receive_maximum).unwrap_or(defaults.receive_maximum),
         max_outbound_in_flight: config.session.max_inflight.and_then(NonZeroU16::new),

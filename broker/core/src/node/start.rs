@@ -98,6 +98,7 @@ impl<'a> JoinedNode<'a> {
         let drain_config = Arc::new(ArcSwap::from_pointee(config.drain.clone()));
         let monitoring = Arc::new(NodeMonitoring::new(ActivityHistory::new(config.http.history_retention)));
         let router = Router::new(opened.cluster.clone(), meters.clone(), monitoring.accounting.clone());
+        router.configure_delays(config);
         let observer = Arc::new(NodeObserver {
             cluster: opened.cluster.clone(),
             router: router.clone(),

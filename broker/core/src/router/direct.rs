@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rollcall_cluster::PublishSource;
 use rollcall_cluster::forward::LinkMessage;
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::{Delivery, Message, Recipient};
@@ -43,7 +44,7 @@ impl Router {
         };
         let matched = !destinations.is_empty();
         self.request_direct_receipt(&message, &mut destinations);
-        let confirmations = self.dispatch(&message, destinations, None)?;
+        let confirmations = self.dispatch(&message, destinations, None, PublishSource::Client)?;
         self.accounting.topics.add(&message.topic, 1, message.payload.len() as u64);
         self.count_if_unmatched(&message, matched);
         Ok(Some(RoutedPublish::new(matched, confirmations)))
@@ -68,7 +69,7 @@ impl Router {
         let matched = !destinations.is_empty();
         self.request_direct_receipt(&message, &mut destinations);
         self.hold_back_flood(&mut batch.spill_allowance, &message, &destinations.inboxes, receipt)?;
-        let confirmations = self.dispatch(&message, destinations, receipt)?;
+        let confirmations = self.dispatch(&message, destinations, receipt, batch.source)?;
         self.accounting.topics.add(&message.topic, 1, message.payload.len() as u64);
         self.count_if_unmatched(&message, matched);
         Ok(RoutedPublish::new(matched, confirmations))

@@ -7,10 +7,13 @@ use std::sync::Arc;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
 use rollcall_cluster::StoragePriority;
-use rollcall_cluster::{ClusterError, OrderingPermit, RetainFuture, StorageBackpressure};
+use rollcall_cluster::{
+    ClusterError, DELAY_QUEUE_CONNECTION, OrderingPermit, PublishSource, RetainFuture, StorageBackpressure,
+};
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::Message;
 use rollcall_schema::roster::TenantQuota;
+use rollcall_schema::shard::DelayDetails;
 use rollcall_state::tenants::quota_name;
 
 use super::filter::yield_after_steps;
@@ -24,15 +27,62 @@ pub enum PublishRefusal {
     QueueFull,
     #[error("no more messages can be retained (retained.max_messages, retained.max_bytes)")]
     RetainedFull,
+    /// Nobody has received it.
+    #[error("no more messages can be delayed (delayed.max_messages, delayed.max_bytes)")]
+    DelayedFull,
     /// Nobody has received it, unless the quota is one for retained messages.
     #[error("the tenant has reached its quota {}", quota_name(*.0))]
     TenantQuota(TenantQuota),
 }
 
+/// A message that a part of the broker publishes.
+pub struct InternalPublish {
+    pub message: Arc<Message>,
+    pub receipt: Option<Qos2Receipt>,
+    /// Set if the message is to be stored until it is due. It is neither retained nor routed now.
+    pub delay: Option<Box<DelayDetails>>,
+}
+
+impl From<Message> for InternalPublish {
+    fn from(message: Message) -> Self {
+        InternalPublish { message: Arc::new(message), receipt: None, delay: None }
+    }
+}
+
+/// On whose behalf messages are published.
+#[derive(Clone, Copy)]
+pub(super) enum InternalSender<'a> {
+    Broker,
+    /// A sink, for as long as it owns its session.
+    Sink(&'a SessionFence),
+    /// Delayed messages that are due. They were acknowledged long ago, so they wait for a full disk instead of being refused.
+    DelayQueue,
+}
+
+impl InternalSender<'_> {
+    fn connection(self) -> u64 {
+        match self {
+            Self::Broker => 0,
+            Self::Sink(fence) => fence.connection,
+            Self::DelayQueue => DELAY_QUEUE_CONNECTION,
+        }
+    }
+
+    fn source(self) -> PublishSource {
+        match self {
+            Self::Broker | Self::Sink(_) => PublishSource::Client,
+            Self::DelayQueue => PublishSource::DelayQueue,
+        }
+    }
+
+    fn can_be_refused(self) -> bool {
+        self.source() == PublishSource::Client
+    }
+}
+
 /// A message that is ready to be routed once its shard has retained it.
 struct SubmittedPublish {
-    message: Arc<Message>,
-    receipt: Option<Qos2Receipt>,
+    publish: InternalPublish,
     retaining: Option<RetainFuture>,
 }
 
@@ -40,7 +90,7 @@ impl SubmittedPublish {
     async fn wait_until_retained(&mut self) -> Result<Option<OrderingPermit>, ClusterError> {
         let Some(retaining) = self.retaining.take() else { return Ok(None) };
         let response = retaining.await?;
-        Arc::make_mut(&mut self.message).retained_index = response.index.0;
+        Arc::make_mut(&mut self.publish.message).retained_index = response.index.0;
         Ok(response.ordering_permit)
     }
 }
@@ -56,9 +106,21 @@ impl Router {
         client_id: Option<&ClientId>,
         message: &Arc<Message>,
     ) -> Result<Option<RoutedPublish>, ClusterError> {
-        let mut publish = self.submit(message.clone(), None, None).await?;
-        let permit = publish.wait_until_retained().await?;
-        self.route_when_possible(client_id, publish, permit, None).await
+        self.publish_prepared(client_id, InternalPublish { message: message.clone(), receipt: None, delay: None }).await
+    }
+
+    /// Like [`Self::publish`], for a message that may have a delay. It must then have no `client_id`.
+    ///
+    /// # Errors
+    /// As [`Self::publish`].
+    pub async fn publish_prepared(
+        &self,
+        client_id: Option<&ClientId>,
+        publish: InternalPublish,
+    ) -> Result<Option<RoutedPublish>, ClusterError> {
+        let mut submitted = self.submit(publish, InternalSender::Broker).await?;
+        let permit = submitted.wait_until_retained().await?;
+        self.route_when_possible(client_id, submitted.publish, permit, InternalSender::Broker).await
     }
 
     /// Publishes messages in order, and returns when a client would have received the last PUBACK or PUBREC. They share
@@ -68,17 +130,25 @@ impl Router {
     /// Returns an error if one could not be stored for another reason, or if the session of `fence` has been lost.
     pub async fn publish_all(
         &self,
-        messages: Vec<(Message, Option<Qos2Receipt>)>,
+        messages: Vec<InternalPublish>,
         fence: Option<&SessionFence>,
     ) -> Result<Vec<Option<PublishRefusal>>, ClusterError> {
+        self.publish_in_order(messages, fence.map_or(InternalSender::Broker, InternalSender::Sink)).await
+    }
+
+    pub(super) async fn publish_in_order(
+        &self,
+        messages: Vec<InternalPublish>,
+        sender: InternalSender<'_>,
+    ) -> Result<Vec<Option<PublishRefusal>>, ClusterError> {
         let mut submitted = Vec::with_capacity(messages.len());
-        for (message, receipt) in messages {
-            submitted.push(self.submit(message.into(), receipt, fence).await?);
+        for publish in messages {
+            submitted.push(self.submit(publish, sender).await?);
         }
         let mut refusals = Vec::with_capacity(submitted.len());
         let mut unconfirmed = FuturesOrdered::new();
         for publish in submitted {
-            let mut routing = pin!(self.route_submitted(publish, fence));
+            let mut routing = pin!(self.route_submitted(publish, sender));
             let routed = loop {
                 tokio::select! {
                     biased;
@@ -98,56 +168,56 @@ impl Router {
     /// Passes a retained message to its shard, without waiting for the commit.
     async fn submit(
         &self,
-        message: Arc<Message>,
-        receipt: Option<Qos2Receipt>,
-        fence: Option<&SessionFence>,
+        publish: InternalPublish,
+        sender: InternalSender<'_>,
     ) -> Result<SubmittedPublish, ClusterError> {
-        if !message.retain {
-            return Ok(SubmittedPublish { message, receipt, retaining: None });
+        let message = &publish.message;
+        if !message.retain || publish.delay.is_some() {
+            return Ok(SubmittedPublish { publish, retaining: None });
         }
         self.cluster.shards().wait_for_capacity(self.cluster.shard_of(&message.topic)).await;
         // Once the message is retained it can no longer be refused, so the room in its tenant's queues is checked now.
-        while let Err(backpressure) = self.check_tenant_queues(&message) {
+        while sender.can_be_refused()
+            && let Err(backpressure) = self.check_tenant_queues(message)
+        {
             if let Backpressure::TenantFull(quota) = backpressure {
                 let refusal = Box::pin(ready(Err(ClusterError::TenantQuota(quota))));
-                return Ok(SubmittedPublish { message, receipt, retaining: Some(refusal) });
+                return Ok(SubmittedPublish { publish, retaining: Some(refusal) });
             }
             backpressure.wait_until_cleared().await;
         }
-        let room = self.cluster.tenants().storage.wait_to_reserve_retained(&message, StoragePriority::Refusable).await;
+        let room = self.cluster.tenants().storage.wait_to_reserve_retained(message, StoragePriority::Refusable).await;
         let _in_flight = loop {
-            self.check_fence(fence).await?;
-            match self.cluster.retained().admit(&message) {
+            self.check_fence(sender).await?;
+            match self.cluster.retained().admit(message) {
                 Ok(permit) => break permit,
-                Err(StorageBackpressure::NoRoom(_)) => return Err(ClusterError::DiskFull),
-                Err(StorageBackpressure::TooMuchInFlight { max_bytes }) => {
-                    self.cluster.shards().wait_for_in_flight_messages(max_bytes).await;
-                }
+                Err(StorageBackpressure::NoRoom(_)) if sender.can_be_refused() => return Err(ClusterError::DiskFull),
+                Err(cause) => Backpressure::from_storage(&self.cluster, cause).wait_until_cleared().await,
             }
         };
-        let retaining = self.cluster.retained().retain(&message, fence.map_or(0, |fence| fence.connection), room);
-        Ok(SubmittedPublish { message, receipt, retaining: Some(retaining) })
+        let retaining = self.cluster.retained().retain(message, sender.connection(), room);
+        Ok(SubmittedPublish { publish, retaining: Some(retaining) })
     }
 
     /// Waits for a route lease, with which this node knows whether it still owns the session.
-    async fn check_fence(&self, fence: Option<&SessionFence>) -> Result<(), ClusterError> {
+    async fn check_fence(&self, sender: InternalSender<'_>) -> Result<(), ClusterError> {
         self.cluster.leases().wait_for_route_lease().await;
-        let is_owner =
-            fence.is_none_or(|fence| self.cluster.roster().sessions().is_owned_at(&fence.client_id, fence.epoch));
+        let InternalSender::Sink(fence) = sender else { return Ok(()) };
+        let is_owner = self.cluster.roster().sessions().is_owned_at(&fence.client_id, fence.epoch);
         if is_owner { Ok(()) } else { Err(ClusterError::Superseded) }
     }
 
     async fn route_submitted(
         &self,
-        mut publish: SubmittedPublish,
-        fence: Option<&SessionFence>,
+        mut submitted: SubmittedPublish,
+        sender: InternalSender<'_>,
     ) -> Result<(RoutedPublish, Option<PublishRefusal>), ClusterError> {
-        let (permit, refusal) = match publish.wait_until_retained().await {
+        let (permit, refusal) = match submitted.wait_until_retained().await {
             Err(ClusterError::TooManyRetained) => (None, Some(PublishRefusal::RetainedFull)),
             Err(ClusterError::TenantQuota(quota)) => (None, Some(PublishRefusal::TenantQuota(quota))),
             retained => (retained?, None),
         };
-        match self.route_when_possible(None, publish, permit, fence).await {
+        match self.route_when_possible(None, submitted.publish, permit, sender).await {
             // One full tenant must not stop a sink that serves all of them.
             Err(ClusterError::TenantQuota(quota)) => {
                 Ok((RoutedPublish::default(), Some(PublishRefusal::TenantQuota(quota))))
@@ -159,18 +229,19 @@ impl Router {
     async fn route_when_possible(
         &self,
         client_id: Option<&ClientId>,
-        SubmittedPublish { message, receipt, .. }: SubmittedPublish,
+        InternalPublish { message, receipt, delay }: InternalPublish,
         permit: Option<OrderingPermit>,
-        fence: Option<&SessionFence>,
+        sender: InternalSender<'_>,
     ) -> Result<Option<RoutedPublish>, ClusterError> {
         loop {
-            if fence.is_some() {
-                self.check_fence(fence).await?;
+            if matches!(sender, InternalSender::Sink(_)) {
+                self.check_fence(sender).await?;
             }
-            let routed = match client_id {
-                Some(client_id) => self.route_to_session(client_id, &message),
-                None => {
-                    let mut batch = PublishBatch::default();
+            let mut batch = PublishBatch { source: sender.source(), ..PublishBatch::default() };
+            let routed = match (&delay, client_id) {
+                (Some(details), _) => self.route_delayed(&mut batch, &message, details).map(Some),
+                (None, Some(client_id)) => self.route_to_session(client_id, &message),
+                (None, None) => {
                     let routed = self.route(&mut batch, &message, receipt, &[]);
                     self.flush(&mut batch);
                     yield_after_steps(batch.filter_steps).await;
@@ -179,10 +250,13 @@ impl Router {
             };
             match routed {
                 Ok(mut routed) => {
+                    if routed.as_ref().is_some_and(|routed| !routed.has_recipients) && !message.payload.is_empty() {
+                        self.accounting.unused_prefixes.record_unmatched(None, &message.publisher, &message.topic);
+                    }
                     routed.iter_mut().zip(permit).for_each(|(routed, permit)| routed.hold_permit(permit));
                     return Ok(routed);
                 }
-                Err(Backpressure::Disk(..)) => return Err(ClusterError::DiskFull),
+                Err(Backpressure::Disk(..)) if sender.can_be_refused() => return Err(ClusterError::DiskFull),
                 Err(Backpressure::QueueFull) => return Err(ClusterError::QueueFull),
                 Err(Backpressure::TenantFull(quota)) => {
                     self.count_quota_refusal(self.cluster.tenant_of(&message.topic).unwrap_or_default(), quota);
@@ -197,12 +271,13 @@ impl Router {
     }
 }
 
-/// Waits until a routed message is confirmed. Returns a group's refusal, or else the earlier one.
+/// Waits until a routed message is confirmed. Returns a shard's refusal, or else the earlier one.
 async fn wait_for_refusal(
     (mut routed, refusal): (RoutedPublish, Option<PublishRefusal>),
 ) -> Result<Option<PublishRefusal>, ClusterError> {
     match routed.wait_for_confirmation().await {
         Err(ClusterError::QueueFull) => Ok(Some(PublishRefusal::QueueFull)),
+        Err(ClusterError::TooManyDelayed) => Ok(Some(PublishRefusal::DelayedFull)),
         confirmed => confirmed.map(|()| refusal),
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rollcall_cluster::PublishSource;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
 use rollcall_util::clock::boottime;
@@ -47,7 +48,7 @@ impl Router {
         };
         let mut destinations = PublishDestinations::default();
         destinations.add(destination, &delivery.message);
-        if self.dispatch(&delivery.message, destinations, None).is_err() {
+        if self.dispatch(&delivery.message, destinations, None, PublishSource::Client).is_err() {
             return Err(delivery);
         }
         self.meters.reassigned.increment(1);
@@ -94,6 +95,6 @@ impl Router {
         let Some(destination) = self.choose_member(group, message)? else { return Ok(None) };
         let mut destinations = PublishDestinations::default();
         destinations.add(destination, message);
-        Ok(Some(RoutedPublish::new(true, self.dispatch(message, destinations, None)?)))
+        Ok(Some(RoutedPublish::new(true, self.dispatch(message, destinations, None, PublishSource::Client)?)))
     }
 }

@@ -45,7 +45,7 @@ impl Router {
         checked.map_err(|refusal| self.to_backpressure(message, refusal))
     }
 
-    fn to_backpressure(&self, message: &Message, refusal: StorageRefusal) -> Backpressure {
+    pub(super) fn to_backpressure(&self, message: &Message, refusal: StorageRefusal) -> Backpressure {
         match refusal {
             StorageRefusal::Full(quota) => Backpressure::TenantFull(quota),
             StorageRefusal::Unknown => Backpressure::UnknownTenantStorage(self.cluster.clone(), message.topic.clone()),

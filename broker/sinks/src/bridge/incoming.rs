@@ -9,7 +9,7 @@ use bytestring::ByteString;
 use rollcall_cluster::ClusterError;
 use rollcall_core::accounting::drop_cause::DropCause;
 use rollcall_core::router::internal_session::SessionFence;
-use rollcall_core::router::{PublishRefusal, Router};
+use rollcall_core::router::{InternalPublish, PublishRefusal, Router};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{
     Ack, Packet, PacketId, Publish, QoS, RetainHandling, SubAck, Subscribe, SubscribeOptions,
@@ -95,7 +95,8 @@ impl InboundForwarder {
                 }
                 if qos2_id.is_none_or(|id| !self.unreleased.contains(&id) && unreleased.insert(id)) {
                     let receipt = qos2_id.map(|id| self.receipts.receipt(id));
-                    messages.extend(self.to_local_message(publish, remote_hop).map(|message| (message, receipt)));
+                    let message = self.to_local_message(publish, remote_hop);
+                    messages.extend(message.map(|message| InternalPublish { receipt, ..message.into() }));
                 }
             } else if let Packet::PubRel(release) = packet {
                 released.push(release.packet_id);
@@ -109,6 +110,7 @@ impl InboundForwarder {
         for refusal in self.router.publish_all(messages, Some(&self.fence)).await?.into_iter().flatten() {
             match refusal {
                 PublishRefusal::QueueFull => return Err(ClusterError::QueueFull),
+                PublishRefusal::DelayedFull => return Err(ClusterError::TooManyDelayed),
                 // Waiting would not help, and would hold up all other topics.
                 PublishRefusal::RetainedFull => {
                     self.router.count_drop(self.receipts.client_id(), DropCause::RetainedFull)

@@ -125,7 +125,7 @@ impl LocalNotifier {
             cluster.leases().wait_for_route_lease().await;
             let owner = cluster.roster().sessions().get(&message.publisher).and_then(|session| session.owner);
             owner.is_some_and(|owner| owner.node != cluster.node_id())
-                || router.publish_all(vec![(message, None)], None).await.is_ok_and(|refusals| refusals == [None])
+                || router.publish_all(vec![message.into()], None).await.is_ok_and(|refusals| refusals == [None])
         };
         async move { timeout(PUBLISH_TIMEOUT, publishing).await.unwrap_or(false) }
     }

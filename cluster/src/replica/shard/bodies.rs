@@ -36,6 +36,8 @@ const SPILL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const SNAPSHOT_BYTES_PER_BODY: u64 = 4;
 /// The usual size of an inbox in a snapshot, without its queue.
 const SNAPSHOT_BYTES_PER_INBOX: u64 = 64;
+/// The usual size of a delayed message in a snapshot, without its body.
+const SNAPSHOT_BYTES_PER_DELAYED: u64 = 20;
 /// Between two snapshots, the log grows by at least this much per stored body. So scanning them all for a snapshot costs
 /// each new message about the same, however large the backlog is.
 const MIN_LOG_BYTES_PER_BODY: u64 = 48;
@@ -182,7 +184,8 @@ impl ShardReplica {
     /// Returns the memory of the bodies and their index.
     pub(crate) fn message_memory_bytes(&self) -> u64 {
         let shard = self.shard();
-        shard.bodies().memory_totals().memory_bytes() + shard.bodies().index_memory_bytes()
+        let index_bytes = shard.bodies().index_memory_bytes() + shard.delayed_index_bytes();
+        shard.bodies().memory_totals().memory_bytes() + index_bytes
     }
 
     /// Changes this shard's share of `inbox.max_memory`, which a split lowers.
@@ -353,7 +356,9 @@ impl ShardReplica {
         let reclaimable_garbage = garbage_bytes.saturating_sub(kept_garbage_bytes);
         let inline_bytes = self.bodies.inline_bytes.load(Ordering::Relaxed);
         let BodyTotals { count, bytes } = bodies.totals();
-        let state_bytes = count * SNAPSHOT_BYTES_PER_BODY + shard.inbox_count() as u64 * SNAPSHOT_BYTES_PER_INBOX;
+        let state_bytes = count * SNAPSHOT_BYTES_PER_BODY
+            + shard.inbox_count() as u64 * SNAPSHOT_BYTES_PER_INBOX
+            + shard.delayed_totals().count * SNAPSHOT_BYTES_PER_DELAYED;
         if !self.bodies.storage.detaches_snapshots() {
             let reclaimable_bytes = reclaimable_garbage + inline_bytes.saturating_sub(bytes);
             return SnapshotCost { write_bytes: state_bytes + bytes, reclaimable_bytes, ..SnapshotCost::default() };

@@ -23,7 +23,7 @@ use super::{RefusedBatch, ShardClient};
 use crate::consensus::leader_service::CommittedBatch;
 use crate::consensus::propose::{BatchSequencer, OutgoingBatch, ProposalSource};
 use crate::replica::shard::BatchListener as _;
-use crate::shard::queue::ReplySlot;
+use crate::shard::queue::{PublishSource, ReplySlot};
 use crate::shard::target_packer::{PackingLimits, RemovedTargets, TargetPacker};
 use crate::shard::{ShardRouter, legacy};
 use crate::transport::peers::MAX_BATCH_BYTES;
@@ -306,7 +306,11 @@ impl ShardProposalSource {
     }
 
     fn is_wanted(&self, command: &ShardCommand, reply: &ReplySlot) -> bool {
-        !reply.is_publish || self.is_publisher_connected(command, reply)
+        match reply.source {
+            None => true,
+            Some(PublishSource::Client) => self.is_publisher_connected(command, reply),
+            Some(PublishSource::DelayQueue) => !reply.sender.is_closed(),
+        }
     }
 
     /// Returns the log time after which the shard must reject the clients' messages in a batch: the end of this node's
@@ -353,6 +357,7 @@ impl ShardProposalSource {
         let message = match &command.kind {
             Some(shard_command::Kind::Enqueue(enqueue)) => from_body(enqueue.message.clone(), None),
             Some(shard_command::Kind::Retain(retain)) => from_body(retain.message.clone(), None),
+            Some(shard_command::Kind::Delay(delay)) => from_body(delay.message.clone(), None),
             Some(_) | None => None,
         };
         let replica = &self.client.env.replica;

@@ -37,12 +37,12 @@ pub struct BodyTotals {
 }
 
 impl BodyTotals {
-    fn add(&mut self, len: usize) {
+    pub(super) fn add(&mut self, len: usize) {
         self.count += 1;
         self.bytes += len as u64;
     }
 
-    fn subtract(&mut self, len: usize) {
+    pub(super) fn subtract(&mut self, len: usize) {
         self.count -= 1;
         self.bytes -= len as u64;
     }

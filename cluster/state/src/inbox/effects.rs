@@ -37,7 +37,8 @@ pub struct ShardEffects {
     pub ended_inboxes: Vec<(Arc<str>, u64)>,
     /// The client id for each message that an operator has cancelled.
     pub cancellations: Vec<Arc<str>>,
-    /// The number of deliveries and retained messages that were given up, because no replica could read them.
+    pub cancelled_delayed_messages: u64,
+    /// The number of deliveries, and of retained and delayed messages, that were given up, because no replica could read them.
     pub damaged_messages: u64,
     /// The client ids of the inboxes that have lost those deliveries, each with its share.
     pub damaged_inboxes: Vec<(Arc<str>, u64)>,
@@ -58,7 +59,7 @@ impl ShardEffects {
     pub fn has_undelivered(&self) -> bool {
         self.dropped_messages + self.expired_messages + self.stored_dead_letters + self.dropped_receipts > 0
             || self.deleted_queues.len() + self.ended_inboxes.len() + self.cancellations.len() > 0
-            || self.damaged_messages > 0
+            || self.damaged_messages + self.cancelled_delayed_messages > 0
     }
 
     /// Records that the client's inbox has a new message.

@@ -6,6 +6,7 @@ use rollcall_schema::ids::LogTime;
 
 use super::Shard;
 use super::queue::{Inbox, expiry_of};
+use crate::delayed::DELAYED_SHARD;
 
 impl Shard {
     /// Recomputes reference counts, sizes and indexes, and compares them with the stored ones.
@@ -23,9 +24,9 @@ impl Shard {
         }
         let retained_bodies = self.retained_topics.body_ids.iter().map(|(_, body)| *body);
         let receipt_bodies = self.receipts.iter().map(|receipt| receipt.body_id);
-        for body in
-            retained_bodies.chain(receipt_bodies).chain(self.handoffs.iter().map(|(_, handoff)| handoff.body_id))
-        {
+        let handoff_bodies = self.handoffs.iter().map(|(_, handoff)| handoff.body_id);
+        let delayed_bodies = self.delayed.ids().map(|id| id.body_id);
+        for body in retained_bodies.chain(receipt_bodies).chain(handoff_bodies).chain(delayed_bodies) {
             *holders.entry(body).or_default() += 1;
         }
         let refs: BTreeMap<u64, u32> = self.bodies.iter().map(|(id, body)| (id, body.ref_count)).collect();
@@ -35,6 +36,8 @@ impl Shard {
         self.check_retained_topics();
         self.check_tenant_storage();
         self.check_range();
+        self.delayed.check_invariants(self.time, &self.bodies);
+        assert!(self.group_id == DELAYED_SHARD || self.first_delayed().is_none());
         self.target_tables.check_invariants();
         for (number, handoff) in self.handoffs.iter() {
             assert!(*number == handoff.number && *number < self.next_handoff_number);

@@ -21,7 +21,7 @@ type Placeholders<'a> = BTreeMap<u64, LazyBody<'a>>;
 
 impl Shard {
     /// Removes every reference to the listed bodies. This scans the whole shard. The outcome counts the deliveries and the
-    /// retained messages that were given up.
+    /// retained and delayed messages that were given up.
     pub(super) fn discard_bodies(
         &mut self,
         discard: &DiscardBodies,
@@ -46,6 +46,7 @@ impl Shard {
             self.discard_entries(inbox_id, dead_letters, &mut placeholders, effects);
         }
         self.discard_handoffs(&mut placeholders, effects);
+        effects.damaged_messages += self.delayed.remove_by_body(|id| placeholders.contains_key(&id), &mut self.bodies);
         // These deliveries have ended already, so their receipts keep their outcome.
         self.receipts
             .replace_bodies(&mut self.bodies, |id, bodies| Some(placeholders.get_mut(&id)?.get_or_store(bodies)));

@@ -14,6 +14,7 @@ use super::entries::{BlockInterner, PackedQueue};
 use super::queue::Inbox;
 use super::read::PendingHandoff;
 use super::{Shard, ShardEffects};
+use crate::delayed::{DELAYED_SHARD, DelayedId};
 use crate::roster::Roster;
 use crate::roster::level::GROUP_ACCOUNTING;
 
@@ -74,7 +75,7 @@ impl Resharded {
         })
     }
 
-    /// Copies the inboxes, pending receipts and retained messages of `source`, adding `offset` to the ids of their bodies.
+    /// Copies the inboxes, pending receipts, and retained and delayed messages of `source`, adding `offset` to the ids of their bodies.
     fn add_contents(&mut self, source: &Shard, offset: u64, roster: &Roster) {
         self.old_bodies.push((source.group_id, source.bodies.clone(), offset));
         let mut pool = BlockInterner::default();
@@ -100,6 +101,12 @@ impl Resharded {
             let shard = &mut self.shards[index_of(roster.shards().shard_of(&receipt.client_id))];
             let body_id = shard.bodies.copy_from(&source.bodies, receipt.body_id, offset);
             shard.receipts.push(PendingReceipt { body_id, ..receipt.clone() }, &shard.bodies);
+        }
+        // The claim is not copied, because no leader of the new cluster has begun to publish it.
+        for id in source.delayed.ids() {
+            let shard = &mut self.shards[index_of(DELAYED_SHARD)];
+            let body_id = shard.bodies.copy_from(&source.bodies, id.body_id, offset);
+            shard.delayed.insert(DelayedId { body_id, ..id }, source.delayed.tenant_of(id).cloned(), &mut shard.bodies);
         }
         for (topic, body_id) in source.retained_topics.body_ids.iter() {
             let shard = &mut self.shards[index_of(roster.shards().shard_of(topic))];

@@ -1,8 +1,8 @@
 //! Serialization of a shard for snapshots and backups.
 //!
-//! A snapshot is a header followed by the bodies, and one record per inbox, retained topic, handoff, origin and recently
-//! enqueued retained message. It has [two forms](super::body_table). In each, equal states give equal bytes, wherever their
-//! bodies are.
+//! A snapshot is a header followed by the bodies, and one record per inbox, retained topic, handoff, origin, recently
+//! enqueued retained message and delayed message. It has [two forms](super::body_table). In each, equal states give equal bytes,
+//! wherever their bodies are.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -97,6 +97,9 @@ impl Shard {
         for write in self.recent_writes.times.records() {
             write_record(&write, &mut buffer, out)?;
         }
+        for delayed in self.delayed.records() {
+            write_record(&delayed, &mut buffer, out)?;
+        }
         Ok(())
     }
 
@@ -121,6 +124,8 @@ impl Shard {
             recent_retained_since_ms: self.retained_order.indexes.period_start.0,
             recent_write_count: self.recent_writes.times.len() as u64,
             recent_writes_since_ms: self.recent_writes.times.period_start.0,
+            delayed_count: self.delayed_totals().count,
+            delayed_claimed_up_to: self.delayed.claimed_up_to.map(Into::into),
         }
     }
 
@@ -198,6 +203,13 @@ impl Shard {
         shard.recent_writes.times.period_start = LogTime(header.recent_writes_since_ms);
         for _ in 0..header.recent_write_count {
             shard.recent_writes.times.restore(&read_record(input)?);
+        }
+        shard.delayed.claimed_up_to = header.delayed_claimed_up_to.map(Into::into);
+        for _ in 0..header.delayed_count {
+            let record: wire::DelayedRecord = read_record(input)?;
+            let id = record.id.unwrap_or_default();
+            add_body_ref(&mut shard.bodies, id.body_id)?;
+            shard.delayed.insert(id.into(), Tenant::parse(&record.tenant).ok(), &mut shard.bodies);
         }
         if shard.bodies.iter().any(|(_, body)| body.ref_count == 0) {
             return Err(SnapshotDecodeError::Inconsistent("unreferenced message body"));

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | Inboxes, with their QoS 2 receipts and notes; retained messages | In the shard of their key |
 //! | Handoffs | With the inbox that numbers them, so that they stay in order |
-//! | Pending receipts of deliveries | In the parent |
+//! | Pending receipts of deliveries; delayed messages | In the parent |
 //! | Bodies | In each shard that refers to them, under the same ids. So both can use the same files |
 //! | Marks of origins and of recently retained messages; the latest recovery | In both |
 //! | The last batch of each node, and target tables | In the parent, where a retry arrives |
@@ -31,6 +31,7 @@ impl ChildShard {
         let mut child = self.0;
         child.target_tables = TargetTables::default();
         child.receipts.remove_up_to(u64::MAX, &mut child.bodies);
+        child.delayed.remove_by_body(|_| true, &mut child.bodies);
         // The epochs stay, because they keep out a node's former processes.
         for proposer in child.proposers.values_mut() {
             proposer.last_batch_number = 0;

@@ -1,5 +1,5 @@
-//! Counts what each tenant has stored in a shard. The counts are derived from the inboxes and the retained messages, and are not
-//! in snapshots.
+//! Counts what each tenant has stored in a shard. The counts are derived from the inboxes and from the retained and delayed
+//! messages, and are not in snapshots.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,6 +36,14 @@ impl StorageByTenant {
         });
     }
 
+    pub fn add_delayed(&mut self, tenant: &Tenant, bytes: u64) {
+        self.update(Some(tenant.name()), |stored| stored.queued_bytes += bytes);
+    }
+
+    pub fn remove_delayed(&mut self, tenant: &Tenant, bytes: u64) {
+        self.update(Some(tenant.name()), |stored| stored.queued_bytes -= bytes);
+    }
+
     pub fn add_queued(&mut self, inbox: &Inbox, bytes: u64) {
         self.update(inbox.tenant_name(), |stored| stored.queued_bytes += bytes);
     }
@@ -70,7 +78,7 @@ impl Shard {
         }
     }
 
-    /// Panics if the counts disagree with the inboxes and the retained messages.
+    /// Panics if the counts disagree with the inboxes and with the retained and delayed messages.
     pub(super) fn check_tenant_storage(&self) {
         let mut expected = StorageByTenant::default();
         for entry in self.inboxes.iter() {
@@ -78,6 +86,9 @@ impl Shard {
         }
         for (topic, id) in self.retained_topics.body_ids.iter() {
             expected.add_retained(topic, self.bodies.get(*id).map_or(0, |body| body.len.into()));
+        }
+        for (tenant, totals) in self.delayed.totals_by_tenant() {
+            expected.add_delayed(tenant, totals.bytes);
         }
         assert_eq!(expected, self.bodies.tenants, "storage by tenant");
     }

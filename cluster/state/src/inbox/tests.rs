@@ -4,6 +4,7 @@
 mod acknowledges;
 mod batches;
 mod bodies;
+mod delayed;
 mod enqueues;
 mod group_queues;
 mod lost_bodies;

@@ -133,6 +133,8 @@ pub const EXPIRY_AFTER_CRASH: u32 = RECOVERY_GENERATIONS;
 pub const NAMED_LIMITS: u32 = RECOVERY_GENERATIONS;
 /// The feature level from which a presence group can limit the publish rate of its members.
 pub const GROUP_PUBLISH_RATES: u32 = RECOVERY_GENERATIONS;
+/// The feature level from which a shard stores delayed messages.
+pub const DELAYED_MESSAGES: u32 = RECOVERY_GENERATIONS;
 /// The highest level that this version supports. Level 2, which has no constant, added [`RaiseLevel`] itself.
 pub const MAX_SUPPORTED_LEVEL: u32 = RECOVERY_GENERATIONS;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytestring::ByteString;
 
 use super::{AckKind, InboundStage, PendingAck, ProtocolViolation};
+use crate::delay::DelayedTopic;
 use crate::message::Message;
 use crate::packet::{Ack, Packet, PacketId, Publish, QoS};
 use crate::reason::{DisconnectReason, ReasonCode};
@@ -80,6 +81,7 @@ impl Session {
                 && !self.is_receive_quota_used_up()
                 && self.check_publish(publish).is_ok()
                 && !is_reserved(&publish.topic)
+                && !(self.config.delayed_publishing && DelayedTopic::parse(&publish.topic, true).is_err())
     }
 
     /// MQTT 3 has no Receive Maximum. Those clients, and QoS 1, are throttled by `accepts_packets` instead.
@@ -182,6 +184,18 @@ impl Session {
             None if self.config.drops_forbidden => {}
             Some(_) | None if self.stage == SessionStage::Online => {
                 self.disconnect_with_reason(DisconnectReason::NotAuthorized);
+            }
+            Some(_) | None => {}
+        }
+    }
+
+    /// Rejects a publish whose topic the caller cannot use, in response to [`SessionAction::Publish`]. An MQTT 5 client gets
+    /// an error code for QoS 1 and 2. In all other cases it is disconnected, because it would not notice the loss otherwise.
+    pub fn reject_invalid_topic(&mut self, token: Option<PublishToken>, detail: &'static str) {
+        match token {
+            Some(token) if self.is_v5() => self.acknowledge_publish(token, ReasonCode::TopicNameInvalid),
+            Some(_) | None if self.stage == SessionStage::Online => {
+                self.fail_protocol(ReasonCode::TopicNameInvalid, detail)
             }
             Some(_) | None => {}
         }

@@ -8,11 +8,19 @@ use super::{ITEM_OVERHEAD_BYTES, MALFORMED_FILTER_REASON, RequestKind, Subscript
 use crate::packet::{Packet, PacketId, SubAck, Subscribe, Unsubscribe, Version};
 use crate::reason::ReasonCode;
 use crate::session::{Session, SessionAction, SessionStage, SubscribeRequest, UnsubscribeRequest};
-use crate::topic::{SHARE_PREFIX, SpecialTopic, TopicError, TopicFilter, is_event_topic, validate_filter};
+use crate::topic::{
+    QUEUE_PREFIX, SHARE_PREFIX, SpecialTopic, TopicError, TopicFilter, is_event_topic, validate_filter,
+};
 
 impl Session {
     pub(in crate::session) fn on_subscribe(&mut self, subscribe: Subscribe) {
         let Subscribe { packet_id, mut filters, properties } = subscribe;
+        for (filter, options) in &mut filters {
+            if self.expand_queue_filter(filter) && options.no_local {
+                // [MQTT-3.8.3-4]
+                return self.fail_protocol(ReasonCode::ProtocolError, "a shared subscription cannot be No Local");
+            }
+        }
         let filter_lengths = filters.iter().map(|(filter, _)| filter.len());
         let property_lengths = properties.user.iter().map(|(name, value)| name.len() + value.len());
         let size_bytes = request_bytes(filter_lengths.chain(property_lengths));
@@ -53,6 +61,9 @@ impl Session {
 
     pub(in crate::session) fn on_unsubscribe(&mut self, unsubscribe: Unsubscribe) {
         let Unsubscribe { packet_id, mut filters, .. } = unsubscribe;
+        for filter in &mut filters {
+            self.expand_queue_filter(filter);
+        }
         if filters.iter().any(|filter| validate_filter(filter).is_err()) {
             return self.fail_protocol(ReasonCode::MalformedPacket, MALFORMED_FILTER_REASON);
         }
@@ -63,6 +74,24 @@ impl Session {
         let request = SubscriptionRequest { packet_id, kind, size_bytes, filter_count: 0, reasons, quota_reason: None };
         self.requests.push(request, empty());
         self.actions.push_back(SessionAction::Unsubscribe(Box::new(UnsubscribeRequest { packet_id, filters })));
+    }
+
+    fn is_queue_filter(&self, filter: &str) -> bool {
+        self.config.queue_subscriptions && filter.starts_with(QUEUE_PREFIX)
+    }
+
+    /// Replaces `$queue/FILTER` by the shared subscription that it stands for. Returns whether it did.
+    fn expand_queue_filter(&self, filter: &mut ByteString) -> bool {
+        let is_queue_filter = self.is_queue_filter(filter);
+        if is_queue_filter {
+            *filter = [SHARE_PREFIX, filter].concat().into();
+        }
+        is_queue_filter
+    }
+
+    /// Returns whether a filter cannot end the connection. One with `$queue/` is only checked once it is expanded.
+    fn can_pipeline_filter(&self, filter: &str) -> bool {
+        validate_filter(filter).is_ok() && !self.is_queue_filter(filter)
     }
 
     /// Gives a valid filter of a tenant's client its full name.
@@ -78,12 +107,12 @@ impl Session {
     pub(in crate::session) fn can_pipeline_subscribe(&self, subscribe: &Subscribe) -> bool {
         matches!(self.actions.back(), Some(SessionAction::Subscribe(_)))
             && self.requests.is_run_of(RequestKind::Subscribe, subscribe.packet_id)
-            && subscribe.filters.iter().all(|(filter, _)| TopicFilter::parse(filter).is_ok())
+            && subscribe.filters.iter().all(|(filter, _)| self.can_pipeline_filter(filter))
     }
 
     pub(in crate::session) fn can_pipeline_unsubscribe(&self, unsubscribe: &Unsubscribe) -> bool {
         self.requests.is_run_of(RequestKind::Unsubscribe, unsubscribe.packet_id)
-            && unsubscribe.filters.iter().all(|filter| validate_filter(filter).is_ok())
+            && unsubscribe.filters.iter().all(|filter| self.can_pipeline_filter(filter))
     }
 
     /// Removes the next action if it is a SUBSCRIBE, so that the caller can handle consecutive ones together.

@@ -147,3 +147,16 @@ fn queue_of_a_group_follows_its_subscription_and_members_return_messages_there()
         assert_eq!(return_shard, new.roster.shards().shard_of(SHARED_SUBSCRIPTION));
     }
 }
+
+#[test]
+fn delayed_messages_keep_their_order_and_their_due_times() {
+    let mut old = OldCluster::new();
+    for (payload, delay_ms) in [("last", 900), ("first", 100), ("second", 100)] {
+        old.shards[0].run(super::delayed::delay("$tenant/a/t", payload, delay_ms));
+    }
+    for count in [1, 7] {
+        let new = old.reshard(count);
+        assert_eq!(super::delayed::waiting_payloads(&new.shards[0].shard), ["first", "second", "last"]);
+        assert_eq!(new.shards[0].shard.first_delayed(), old.shards[0].shard.first_delayed());
+    }
+}

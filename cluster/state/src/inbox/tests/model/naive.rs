@@ -287,6 +287,9 @@ impl NaiveShard {
             | Kind::RetryDeadLetters(_)
             | Kind::Cancel(_)
             | Kind::ConfirmReceipts(_)
+            | Kind::Delay(_)
+            | Kind::AdvanceDelayed(_)
+            | Kind::CancelDelayed(_)
             | Kind::DiscardBodies(_) => unreachable!("the model has no groups or receipts"),
         }
     }

@@ -1,0 +1,152 @@
+//! Accepts the messages for `$delayed/SECONDS/TOPIC`, and publishes them when they are due.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use rollcall_access::AccessDirectory;
+use rollcall_cluster::{ClusterError, DelayedMessage};
+use rollcall_config::Config;
+use rollcall_proto::delay::{DelayedTopic, InvalidDelayedTopic};
+use rollcall_proto::message::Message;
+use rollcall_schema::shard::{DelayDetails, ShardTargets};
+use rollcall_state::delayed::DELAYED_SHARD;
+use rollcall_state::message::{expires_at, expires_in_ms};
+use rollcall_util::clock::boottime;
+
+use super::internal_publish::InternalSender;
+use super::routed::PendingConfirmation;
+use super::{Backpressure, InternalPublish, PublishBatch, PublishRefusal, RoutedPublish, Router};
+use crate::accounting::denials::shorten;
+use crate::accounting::drop_cause::DropCause;
+
+/// Why a message for `$delayed/…` is refused before it is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.description())]
+pub enum DelayError {
+    InvalidTopic(InvalidDelayedTopic),
+    TooLong,
+    /// A message for a single client has no subscribers to look up when it is due.
+    DirectMessage,
+    UpgradeNotFinalized,
+}
+
+impl DelayError {
+    pub fn description(self) -> &'static str {
+        match self {
+            Self::InvalidTopic(invalid) => invalid.description(),
+            Self::TooLong => {
+                "the delay is longer than delayed.max_delay: give a number of seconds, not a point in time"
+            }
+            Self::DirectMessage => "a message for a single client cannot be delayed",
+            Self::UpgradeNotFinalized => "delayed messages need a finalized upgrade: rollcall ctl upgrade finalize",
+        }
+    }
+}
+
+impl Router {
+    /// Adopts the listeners' `delayed_publishing`, at the start and after a reload.
+    pub(crate) fn configure_delays(&self, config: &Config) {
+        let is_on = config.listeners.values().any(|listener| listener.delayed_publishing);
+        self.delays_internal_publishes.store(is_on, Ordering::Relaxed);
+        self.accounting.unused_prefixes.forget_unmatched();
+    }
+
+    /// Gives a message for `$delayed/SECONDS/TOPIC` the topic TOPIC, and returns its delay. Any other message is unchanged.
+    /// Call it before the topic is authorized.
+    ///
+    /// # Errors
+    /// If the message must be refused.
+    pub fn take_delay(&self, message: &mut Message) -> Result<Option<Box<DelayDetails>>, DelayError> {
+        let parsed = DelayedTopic::parse(&message.topic, self.has_tenants()).map_err(DelayError::InvalidTopic)?;
+        let Some(DelayedTopic { delay_secs, topic }) = parsed else { return Ok(None) };
+        if Duration::from_secs(delay_secs.into()) > self.cluster.config().max_delay {
+            return Err(DelayError::TooLong);
+        }
+        if !self.cluster.delayed().is_available() {
+            return Err(DelayError::UpgradeNotFinalized);
+        }
+        // The expiry interval begins when the message is due. It has whole seconds, of which none has really passed.
+        let expires_in_ms = expires_in_ms(message, boottime()).map(|millis| millis.next_multiple_of(1_000));
+        message.topic = topic;
+        message.expires_at = None;
+        Ok(Some(Box::new(DelayDetails { delay_secs, expires_in_ms, publisher: None })))
+    }
+
+    /// Prepares a message of the HTTP API or of a sink. They have no listener, so it is delayed if any listener would delay it.
+    ///
+    /// # Errors
+    /// As [`Self::take_delay`].
+    pub fn prepare_with_delay(&self, mut message: Message) -> Result<InternalPublish, DelayError> {
+        let is_on = self.delays_internal_publishes.load(Ordering::Relaxed);
+        let delay = if is_on { self.take_delay(&mut message)? } else { None };
+        Ok(InternalPublish { delay, ..message.into() })
+    }
+
+    /// Passes a message to the shard that keeps it until it is due.
+    ///
+    /// # Errors
+    /// Returns the [`Backpressure`] that the publisher must wait for before retrying.
+    #[cold]
+    pub fn route_delayed(
+        &self,
+        batch: &mut PublishBatch,
+        message: &Message,
+        details: &DelayDetails,
+    ) -> Result<RoutedPublish, Backpressure> {
+        if !self.cluster.leases().may_route() {
+            return Err(Backpressure::Lease(self.cluster.clone()));
+        }
+        let shard = [ShardTargets { shard: DELAYED_SHARD.0, targets: Vec::new() }];
+        self.hold_back_flood(&mut batch.spill_allowance, message, &shard, None)?;
+        let _in_flight = self.admit_to_shards(message, &shard, None)?;
+        let reserved = self.cluster.tenants().storage.reserve_delayed(message);
+        reserved.map_err(|refusal| self.to_backpressure(message, refusal))?;
+        let response = self.cluster.delayed().store(message, details.clone());
+        Ok(RoutedPublish::new(true, vec![PendingConfirmation::Shard(response)]))
+    }
+
+    /// Publishes those of the due messages that are still allowed, in order, and returns when they are stored.
+    ///
+    /// # Errors
+    /// If that is uncertain for any of them.
+    pub(crate) async fn publish_due(
+        &self,
+        due: Vec<DelayedMessage>,
+        directory: &AccessDirectory,
+    ) -> Result<(), ClusterError> {
+        let now = boottime();
+        let mut allowed = Vec::with_capacity(due.len());
+        let mut forbidden = Vec::new();
+        for DelayedMessage { message, details, .. } in due {
+            if details.publisher.is_some_and(|publisher| directory.forbids_delayed(&publisher, &message)) {
+                forbidden.push(message);
+            } else {
+                allowed.push(Message { expires_at: expires_at(details.expires_in_ms, now), ..message });
+            }
+        }
+        let publishers: Vec<_> = allowed.iter().map(|message| message.publisher.clone()).collect();
+        let messages = allowed.into_iter().map(InternalPublish::from).collect();
+        let refusals = self.publish_in_order(messages, InternalSender::DelayQueue).await?;
+        // Counting comes last, because a batch that fails is repeated.
+        self.meters.delayed_published.increment(publishers.len() as u64);
+        for (publisher, refusal) in publishers.iter().zip(refusals) {
+            match refusal {
+                Some(PublishRefusal::RetainedFull) => self.count_drop(publisher, DropCause::RetainedFull),
+                Some(PublishRefusal::TenantQuota(_)) => self.count_drop(publisher, DropCause::TenantQuota),
+                // The shards count these.
+                Some(PublishRefusal::QueueFull | PublishRefusal::DelayedFull) | None => {}
+            }
+        }
+        forbidden.iter().for_each(|message| self.count_forbidden_delayed(message));
+        Ok(())
+    }
+
+    fn count_forbidden_delayed(&self, message: &Message) {
+        let client_id = &message.publisher;
+        if let Some(suppressed) = self.accounting.denied_publish_log.admit(client_id) {
+            let topic = shorten(&message.topic);
+            tracing::info!(%client_id, %topic, suppressed, "dropped delayed message: it is no longer authorized");
+        }
+        self.count_drop(client_id, DropCause::PublishForbidden);
+    }
+}

@@ -1,0 +1,98 @@
+//! Publishes the delayed messages that are due, on the leader of their shard.
+
+pub(crate) mod listing;
+
+use std::time::Duration;
+
+use rollcall_schema::shard::{AdvanceDelayed, shard_command};
+use rollcall_state::delayed::{DelayedId, DelayedMessage};
+use rollcall_state::inbox::BodyRef;
+use tokio::time::sleep;
+
+use super::outbox::{MAX_BATCH_BYTES, Outbox, pause_after_failure};
+use crate::consensus::error::ClusterError;
+use crate::consensus::leader_task::LeaderTask;
+use crate::node::clock::next_tick;
+
+/// How often the first due time is checked. The shard's cleanup has the same ticks, so an idle node wakes up no more often.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How many messages are published between two commits. A backlog is worked off in such batches, which leaves room for other
+/// clients. With three commits of 10 ms for each batch, 4,000 messages a second are still published.
+const MAX_BATCH_MESSAGES: u32 = 128;
+
+/// The task that publishes the delayed messages while this node leads their shard.
+pub(crate) struct DelayedTask {
+    pub outbox: Outbox,
+    /// The last message that this node has published. It outlasts a failed step, so that a retry repeats less.
+    pub published_up_to: Option<DelayedId>,
+}
+
+impl LeaderTask for DelayedTask {
+    async fn step(&mut self) {
+        let first = self.outbox.replica.shard().first_delayed();
+        if first.is_none_or(|first| first.due_at() > self.outbox.replica.log_time_now()) {
+            return next_tick(POLL_INTERVAL).await;
+        }
+        let leases = self.outbox.shards.env.leases.clone();
+        // Without a lease, this node may be cut off while another leader publishes later messages. Giving up the batch makes
+        // its queued commands obsolete, so that they cannot follow those.
+        let result = tokio::select! {
+            biased;
+            () = leases.wait_for_route_lease_lapse() => Err(ClusterError::NodeNotUp),
+            result = self.publish_due() => result,
+        };
+        pause_after_failure("delayed messages", result).await;
+    }
+}
+
+impl DelayedTask {
+    /// Claims, publishes and confirms batches until no message is due.
+    async fn publish_due(&mut self) -> Result<(), ClusterError> {
+        self.wait_for_previous_attempt().await?;
+        loop {
+            // The commit also brings the local replica up to date, in case this node has been deposed without knowing it.
+            let published_up_to = self.published_up_to.map(Into::into);
+            let advance = AdvanceDelayed { published_up_to, max_claimed: MAX_BATCH_MESSAGES };
+            self.outbox.commit(shard_command::Kind::AdvanceDelayed(advance)).await?;
+            let claimed = self.outbox.replica.shard().claimed_delayed();
+            if claimed.is_empty() {
+                return Ok(());
+            }
+            let (messages, up_to) = self.load_messages(claimed)?;
+            self.outbox.publish(|broker| broker.publish_delayed(messages)).await?;
+            self.published_up_to = up_to;
+        }
+    }
+
+    /// Waits if a previous leader has left a claim with a retained message. Its command for that message may still be on its
+    /// way, and must not replace a later value. Such a command is refused after one route lease.
+    async fn wait_for_previous_attempt(&self) -> Result<(), ClusterError> {
+        let claimed = self.outbox.replica.shard().claimed_delayed();
+        let has_retained = self.load_messages(claimed)?.0.iter().any(|delayed| delayed.message.retain);
+        if has_retained {
+            sleep(self.outbox.shards.env.config.route_lease).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the first of the claimed messages, and the id that confirms them.
+    fn load_messages(
+        &self,
+        claimed: Vec<(DelayedId, BodyRef)>,
+    ) -> Result<(Vec<DelayedMessage>, Option<DelayedId>), ClusterError> {
+        let mut messages = Vec::with_capacity(claimed.len());
+        let mut up_to = None;
+        let mut bytes = 0;
+        for (id, body) in claimed {
+            if bytes >= MAX_BATCH_BYTES {
+                break;
+            }
+            // A body that no replica can read is waited for, because the repair then removes and counts its message.
+            let body = self.outbox.load(body)?.ok_or(ClusterError::MessageUnreadable)?;
+            bytes += body.len();
+            messages.push(DelayedMessage::from_body(id, body).ok_or(ClusterError::MessageUnreadable)?);
+            up_to = Some(id);
+        }
+        Ok((messages, up_to))
+    }
+}

@@ -1,0 +1,195 @@
+//! The queue of delayed messages, ordered by the log time at which they are due.
+//!
+//! 1. `DelayMessage` stores a message.
+//! 2. `AdvanceDelayed` *claims* the first messages that are due. The shard's leader publishes only claimed ones, and
+//!    `CancelDelayed` removes only others. So a message that was cancelled is never published.
+//! 3. The next `AdvanceDelayed` removes those that the leader has published. A new leader continues with the same claim.
+
+use std::ops::Bound;
+
+use rollcall_proto::tenant::Tenant;
+use rollcall_schema::ids::LogTime;
+use rollcall_schema::shard::{
+    AdvanceDelayed, CancelDelayed, DelayMessage, DelayedLimitReached, DelayedLimits, DelayedRecord, shard_outcome,
+};
+
+use super::Shard;
+use super::bodies::{BodyRef, BodyStore, BodyTotals};
+use super::effects::{ShardEffects, done, stale};
+use crate::delayed::{DELAYED_SHARD, DelayedId};
+use crate::message::topic_of_body;
+use crate::sorted_map::SortedMap;
+
+/// A tenant must leave this fraction (1/N) of the room that the other publishers have left.
+const RESERVED_ROOM_DIVISOR: u64 = 8;
+
+/// The delayed messages of the cluster. Each owns a reference to its body, which has all but its due time.
+#[derive(Debug, Clone, Default)]
+pub(super) struct DelayQueue {
+    ids: SortedMap<DelayedId, ()>,
+    totals: BodyTotals,
+    /// The tenant of each message that has one, by body id. The body may be in a file, which the state machine cannot read.
+    tenants: SortedMap<u64, Tenant>,
+    totals_by_tenant: SortedMap<Tenant, BodyTotals>,
+    /// The messages up to this one are claimed. New ones are due after the shard's time, and so sort after it.
+    pub claimed_up_to: Option<DelayedId>,
+}
+
+fn body_len(id: DelayedId, bodies: &BodyStore) -> usize {
+    bodies.get(id.body_id).map_or(0, |body| body.len as usize)
+}
+
+/// Returns whether `added` fits below `limit`. `own` is the part of `used` that the publisher's tenant has, if it has one.
+fn fits(added: u64, used: u64, own: Option<u64>, limit: u64) -> bool {
+    let left_by_others = limit.saturating_sub(used - own.unwrap_or(0));
+    let reserved = own.map_or(0, |_| left_by_others / RESERVED_ROOM_DIVISOR);
+    used + added + reserved <= limit
+}
+
+impl DelayQueue {
+    pub fn ids(&self) -> impl Iterator<Item = DelayedId> {
+        self.ids.keys().copied()
+    }
+
+    pub fn tenant_of(&self, id: DelayedId) -> Option<&Tenant> {
+        self.tenants.get(&id.body_id)
+    }
+
+    pub fn totals_by_tenant(&self) -> impl Iterator<Item = (&Tenant, &BodyTotals)> {
+        self.totals_by_tenant.iter()
+    }
+
+    pub fn records(&self) -> impl Iterator<Item = DelayedRecord> {
+        self.ids().map(|id| DelayedRecord {
+            id: Some(id.into()),
+            tenant: self.tenant_of(id).map(Tenant::to_string).unwrap_or_default(),
+        })
+    }
+
+    fn is_claimed(&self, id: DelayedId) -> bool {
+        Some(id) <= self.claimed_up_to
+    }
+
+    fn has_room(&self, len: usize, tenant: Option<&Tenant>, limits: DelayedLimits) -> bool {
+        let own = tenant.map(|tenant| self.totals_by_tenant.get(tenant).copied().unwrap_or_default());
+        fits(1, self.totals.count, own.map(|own| own.count), limits.max_messages)
+            && fits(len as u64, self.totals.bytes, own.map(|own| own.bytes), limits.max_bytes)
+    }
+
+    /// Adds a message without checking the limits. The caller must have added the reference to its body.
+    pub fn insert(&mut self, id: DelayedId, tenant: Option<Tenant>, bodies: &mut BodyStore) {
+        let len = body_len(id, bodies);
+        self.ids.insert(id, ());
+        self.totals.add(len);
+        let Some(tenant) = tenant else { return };
+        // All messages of a tenant share one copy of its name.
+        let known = self.totals_by_tenant.range_from(Bound::Included(&tenant)).next();
+        let tenant = known.map(|(known, _)| known).filter(|known| **known == tenant).cloned().unwrap_or(tenant);
+        self.totals_by_tenant.update_or_default(&tenant, || Some(tenant.clone()), |totals| totals.add(len));
+        bodies.tenants.add_delayed(&tenant, len as u64);
+        self.tenants.insert(id.body_id, tenant);
+    }
+
+    /// Removes a message and releases its body. Returns whether it existed.
+    fn remove(&mut self, id: DelayedId, bodies: &mut BodyStore) -> bool {
+        if self.ids.remove(&id).is_none() {
+            return false;
+        }
+        let len = body_len(id, bodies);
+        self.totals.subtract(len);
+        if let Some(tenant) = self.tenants.remove(&id.body_id) {
+            self.totals_by_tenant.update_or_default(&tenant, || None, |totals| totals.subtract(len));
+            bodies.tenants.remove_delayed(&tenant, len as u64);
+        }
+        bodies.release(id.body_id);
+        true
+    }
+
+    /// Removes the messages whose bodies `is_removed` selects by their ids, and returns their number. It scans all messages.
+    pub fn remove_by_body(&mut self, is_removed: impl Fn(u64) -> bool, bodies: &mut BodyStore) -> u64 {
+        let removed: Vec<_> = self.ids().filter(|id| is_removed(id.body_id)).collect();
+        removed.into_iter().filter(|id| self.remove(*id, bodies)).count() as u64
+    }
+
+    /// Panics if the totals disagree with the messages, or a claimed message is not due.
+    pub fn check_invariants(&self, time: LogTime, bodies: &BodyStore) {
+        assert_eq!(self.totals, self.ids().map(|id| body_len(id, bodies)).collect());
+        let mut expected = SortedMap::<Tenant, BodyTotals>::default();
+        for (id, tenant) in self.ids().filter_map(|id| Some((id, self.tenant_of(id)?))) {
+            expected.update_or_default(tenant, || Some(tenant.clone()), |totals| totals.add(body_len(id, bodies)));
+        }
+        assert_eq!(expected, self.totals_by_tenant);
+        assert_eq!(self.tenants.len() as u64, expected.values().map(|totals| totals.count).sum::<u64>());
+        assert!(self.claimed_up_to.is_none_or(|claimed| claimed.due_at <= time));
+    }
+}
+
+impl Shard {
+    /// Stores a delayed message, unless that would exceed the limits.
+    pub(super) fn delay(&mut self, delay: &DelayMessage) -> shard_outcome::Kind {
+        let Some(topic) = topic_of_body(&delay.message).filter(|_| self.group_id == DELAYED_SHARD) else {
+            return stale();
+        };
+        let tenant = Tenant::of(&topic);
+        if !self.delayed.has_room(delay.message.len(), tenant.as_ref(), delay.limits.unwrap_or_default()) {
+            return shard_outcome::Kind::DelayedFull(DelayedLimitReached {});
+        }
+        // Neither the shard's time nor the body ids ever decrease, so messages with the same delay stay in order.
+        let body_id = self.bodies.store(&delay.message, LogTime::NEVER);
+        let id = DelayedId { due_at: self.time.after(delay.delay_ms), body_id };
+        self.delayed.insert(id, tenant, &mut self.bodies);
+        done(1)
+    }
+
+    /// Removes the messages that have been published, and claims the next ones that are due. The outcome counts the former.
+    pub(super) fn advance_delayed(&mut self, advance: &AdvanceDelayed) -> shard_outcome::Kind {
+        let published_up_to = advance.published_up_to.map(DelayedId::from).min(self.delayed.claimed_up_to);
+        let published: Vec<_> = self.delayed.ids().take_while(|id| Some(*id) <= published_up_to).collect();
+        for id in &published {
+            self.delayed.remove(*id, &mut self.bodies);
+        }
+        let due = self.delayed.ids().take_while(|id| id.due_at <= self.time);
+        let last_due = due.take(advance.max_claimed as usize).last();
+        // A claim never shrinks, because a former leader may still be publishing it.
+        self.delayed.claimed_up_to = self.delayed.claimed_up_to.max(last_due);
+        done(published.len() as u64)
+    }
+
+    /// Removes those of the messages that are not claimed. The outcome counts them.
+    pub(super) fn cancel_delayed(&mut self, cancel: &CancelDelayed, effects: &mut ShardEffects) -> shard_outcome::Kind {
+        let mut cancelled = 0;
+        for id in cancel.ids.iter().copied().map(DelayedId::from) {
+            cancelled += u64::from(!self.delayed.is_claimed(id) && self.delayed.remove(id, &mut self.bodies));
+        }
+        effects.cancelled_delayed_messages += cancelled;
+        done(cancelled)
+    }
+
+    /// Returns the number and the size of the delayed messages.
+    pub fn delayed_totals(&self) -> BodyTotals {
+        self.delayed.totals
+    }
+
+    /// Returns the memory that the order of the delayed messages takes, without their bodies.
+    pub fn delayed_index_bytes(&self) -> u64 {
+        let DelayQueue { ids, tenants, .. } = &self.delayed;
+        (ids.len() * size_of::<DelayedId>() + tenants.len() * size_of::<(u64, Tenant)>()) as u64
+    }
+
+    /// Returns the delayed message that is due first.
+    pub fn first_delayed(&self) -> Option<DelayedId> {
+        self.delayed.ids().next()
+    }
+
+    /// Returns up to `limit` delayed messages after `after` in order, each with its tenant and its body.
+    pub fn delayed_after(&self, after: Option<DelayedId>, limit: usize) -> Vec<(DelayedId, Option<Tenant>, BodyRef)> {
+        let rest = self.delayed.ids.range_from(after.as_ref().map_or(Bound::Unbounded, Bound::Excluded)).take(limit);
+        rest.map(|(id, ())| (*id, self.delayed.tenant_of(*id).cloned(), self.bodies.to_ref(id.body_id))).collect()
+    }
+
+    /// Returns the delayed messages that the leader must publish, in order.
+    pub fn claimed_delayed(&self) -> Vec<(DelayedId, BodyRef)> {
+        let claimed = self.delayed.ids().take_while(|id| self.delayed.is_claimed(*id));
+        claimed.map(|id| (id, self.bodies.to_ref(id.body_id))).collect()
+    }
+}
