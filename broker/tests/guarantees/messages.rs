@@ -1,9 +1,11 @@
 //! Where messages go in a healthy cluster, and in which order.
 
+use std::time::{Duration, Instant};
+
 use rollcall_proto::packet::{Packet, PacketId, QoS};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::access::put;
-use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, Received};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, Received};
 use serde_json::json;
 
 use crate::{PROFILE, connect, connect_and_subscribe, payloads};
@@ -54,6 +56,21 @@ async fn p16_jobs_of_a_departed_member_go_to_the_next_in_order() {
     drop(crashing);
     let mut next = connect_and_subscribe(&cluster.nodes[2], ClientOptions::v5("two"), "$share/workers/jobs").await;
     assert_eq!(payloads(&next.messages_before(b"last").await), ["first", "second"]);
+}
+
+#[tokio::test]
+async fn p20_delayed_message_outlasts_a_crash_of_all_nodes() {
+    let mut cluster = PROFILE.start_with(3, &["listeners.tcp.delayed_publishing=true"]).await;
+    let options = ClientOptions::v5("pump").persistent();
+    connect_and_subscribe(&cluster.nodes[0], options.clone(), "command").await.disconnect().await;
+    let sent_at = Instant::now();
+    connect(&cluster.nodes[1], "backend").await.publish("$delayed/3/command", b"open", QoS::AtLeastOnce).await;
+    cluster.kill_all();
+    cluster.nodes.iter_mut().for_each(|node| node.spawn());
+    cluster.wait_until_all_ready().await;
+    let mut pump = RawClient::connect(cluster.nodes[2].mqtt(), &options).await;
+    assert_eq!(pump.next_message(HANG_TIMEOUT).await.payload, "open");
+    assert!(sent_at.elapsed() >= Duration::from_secs(3));
 }
 
 #[tokio::test]

@@ -1,0 +1,188 @@
+//! Delayed publishing (P20): when a message arrives, who may send one, and what is refused.
+
+use std::time::Duration;
+
+use reqwest::{Method, StatusCode};
+use rollcall_proto::packet::{Publish, QoS};
+use rollcall_proto::properties::PublishProperties;
+use rollcall_proto::reason::ReasonCode;
+use rollcall_testkit::access::{BCRYPT_HASH, PASSWORD, connack_reason, put, wait_for_warnings};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::wait::until;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep_until};
+
+use crate::PROFILE;
+
+const DELAYS_ON: &str = "listeners.tcp.delayed_publishing=true";
+
+async fn connect(cluster: &TestCluster, node: usize, client_id: &str) -> RawClient {
+    RawClient::connect(cluster.nodes[node].mqtt(), &ClientOptions::v5(client_id)).await
+}
+
+async fn subscriber(cluster: &TestCluster, node: usize, options: &ClientOptions, filter: &str) -> RawClient {
+    let mut client = RawClient::connect(cluster.nodes[node].mqtt(), options).await;
+    assert!(!client.subscribe(filter, QoS::AtLeastOnce).await.is_error());
+    client
+}
+
+async fn save(cluster: &TestCluster, path: &str, body: Value) {
+    let status = put(cluster, path, body).await;
+    assert!(status.is_success(), "{path}: {status}");
+}
+
+async fn reason_for(client: &mut RawClient, topic: &str) -> ReasonCode {
+    client.publish_with(new_publish(topic.to_owned(), "x", QoS::AtLeastOnce)).await
+}
+
+async fn wait_for_drops(cluster: &TestCluster, reason: &str, expected: u64) {
+    let metric = format!("rollcall_messages_dropped_total{{reason=\"{reason}\"}}");
+    until(&format!("{metric} is {expected}"), HANG_TIMEOUT, || async {
+        let count = cluster.nodes[0].api().metric(&metric).await as u64;
+        if count == expected { Ok(()) } else { Err(count.to_string()) }
+    })
+    .await;
+}
+
+#[apply(simulated!)]
+async fn messages_from_any_node_arrive_in_order_when_they_are_due() {
+    let cluster = PROFILE.start_with(5, &[DELAYS_ON]).await;
+    let mut live = subscriber(&cluster, 3, &ClientOptions::v5("live"), "cmd/+").await;
+    let mut stored = subscriber(&cluster, 4, &ClientOptions::v5("stored").persistent(), "cmd/+").await;
+    for node in 0..5 {
+        let mut backend = connect(&cluster, node, "backend").await;
+        let sent_at = Instant::now();
+        backend.publish("$delayed/3/cmd/0", b"last", QoS::ExactlyOnce).await;
+        let message =
+            |number: u32| new_publish(format!("$delayed/1/cmd/{}", number % 7), number.to_string(), QoS::AtLeastOnce);
+        backend.publish_all((0..150).map(message)).await;
+        backend.disconnect().await;
+        for client in [&mut live, &mut stored] {
+            let mut payloads = Vec::new();
+            while payloads.last().is_none_or(|payload| payload != "last") {
+                payloads.push(String::from_utf8_lossy(&client.next_message(HANG_TIMEOUT).await.payload).into_owned());
+                assert!(sent_at.elapsed() >= Duration::from_secs(if payloads.len() > 150 { 3 } else { 1 }));
+            }
+            assert!(payloads.into_iter().eq((0..150).map(|number| number.to_string()).chain(["last".to_owned()])));
+        }
+    }
+}
+
+#[apply(simulated!)]
+async fn retain_and_expiry_take_effect_when_the_message_is_due() {
+    let cluster = PROFILE.start_with(1, &[DELAYS_ON]).await;
+    let mut backend = connect(&cluster, 0, "backend").await;
+    backend.retain("state", b"old").await;
+    let properties =
+        PublishProperties { message_expiry: Some(4), content_type: Some("text".into()), ..Default::default() };
+    let delayed = new_publish("$delayed/6/state", "new", QoS::AtLeastOnce);
+    let sent_at = Instant::now();
+    let code = backend.publish_with(Publish { retain: true, properties: Some(Box::new(properties)), ..delayed }).await;
+    assert_eq!(code, ReasonCode::Success);
+    let mut early = subscriber(&cluster, 0, &ClientOptions::v5("early"), "state").await;
+    assert_eq!(early.next_message(HANG_TIMEOUT).await.payload, "old");
+    let properties = early.next_message(HANG_TIMEOUT).await.properties.expect("no properties");
+    assert_eq!((properties.message_expiry, properties.content_type.as_deref()), (Some(4), Some("text")));
+    let retained = subscriber(&cluster, 0, &ClientOptions::v5("late"), "state").await.next_message(HANG_TIMEOUT).await;
+    assert!(retained.retain && retained.payload == "new");
+    sleep_until(sent_at + Duration::from_secs(12)).await;
+    assert_eq!(cluster.nodes[0].api().get("retained").await.unwrap()["items"], json!([]));
+}
+
+#[apply(simulated!)]
+async fn real_topic_is_authorized_when_it_is_accepted_and_again_when_it_is_due() {
+    let cluster = PROFILE.start_with(1, &[DELAYS_ON]).await;
+    let deny = |topic: &str| json!({ "effect": "deny", "actions": ["pub"], "resources": [topic] });
+    save(&cluster, "policies/secret", deny("secret")).await;
+    let mut reader = subscriber(&cluster, 0, &ClientOptions::v5("reader"), "#").await;
+    let mut device = connect(&cluster, 0, "device").await;
+    assert_eq!(reason_for(&mut device, "$delayed/1/secret").await, ReasonCode::NotAuthorized);
+    connect(&cluster, 0, "stolen").await.publish("$delayed/3/open", b"blocked", QoS::AtLeastOnce).await;
+    device.publish("$delayed/3/revoked", b"revoked", QoS::AtLeastOnce).await;
+    device.publish("$delayed/3/open", b"allowed", QoS::AtLeastOnce).await;
+    device.disconnect().await;
+    save(&cluster, "policies/revoked", deny("revoked")).await;
+    save(&cluster, "block-rules/stolen", json!({ "client_id": "stolen" })).await;
+    assert_eq!(reader.next_message(HANG_TIMEOUT).await.payload, "allowed");
+    wait_for_drops(&cluster, "forbidden", 3).await;
+}
+
+#[apply(simulated!)]
+async fn what_cannot_be_delayed_is_refused_and_counted() {
+    let cluster = PROFILE.start_with(1, &[DELAYS_ON, "delayed.max_delay=1h", "delayed.max_messages=2"]).await;
+    let mut client = connect(&cluster, 0, "backend").await;
+    for topic in ["$delayed/soon/a", "$delayed/5", "$delayed/1/$SYS/a", "$delayed/1/$delayed/1/a"] {
+        assert_eq!(reason_for(&mut client, topic).await, ReasonCode::TopicNameInvalid, "{topic}");
+    }
+    assert_eq!(reason_for(&mut client, "$delayed/3601/a").await, ReasonCode::QuotaExceeded);
+    for expected in [ReasonCode::Success, ReasonCode::Success, ReasonCode::QuotaExceeded] {
+        assert_eq!(reason_for(&mut client, "$delayed/3600/a").await, expected);
+    }
+    // MQTT 3 has no error codes, and a PUBACK would hide the loss.
+    for topic in ["$delayed/soon/a", "$delayed/3601/a", "$delayed/1/a"] {
+        let mut old = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v311("old")).await;
+        assert!(!old.try_publish(topic, b"x").await, "{topic}");
+    }
+    wait_for_drops(&cluster, "delay_refused", 9).await;
+    assert_eq!(cluster.nodes[0].api().metric("rollcall_delayed_messages").await as u64, 2);
+    let with_will = ClientOptions::v5("pump").will("$delayed/5/state", b"gone");
+    assert_eq!(connack_reason(&cluster, 0, &with_will).await, ReasonCode::TopicNameInvalid);
+}
+
+#[apply(simulated!)]
+async fn http_api_and_rules_delay_messages_too() {
+    let cluster = PROFILE.start_with(1, &[DELAYS_ON]).await;
+    let rule = json!({ "type": "topic", "messages": ["door/+"], "topic": "$delayed/2/close/${Topic}" });
+    save(&cluster, "sinks/close", rule).await;
+    let mut reader = subscriber(&cluster, 0, &ClientOptions::v5("reader"), "close/#").await;
+    let post = async |body: Value| {
+        cluster.nodes[0].api().request(Method::POST, "publish", Some(&body)).await.expect("request failed").status()
+    };
+    let sent_at = Instant::now();
+    assert_eq!(post(json!({ "topic": "$delayed/1/door/7", "payload": "open", "qos": 1 })).await, StatusCode::OK);
+    assert_eq!(reader.next_message(HANG_TIMEOUT).await.topic, "close/door/7");
+    assert!(sent_at.elapsed() >= Duration::from_secs(3));
+    for body in [json!({ "topic": "$delayed/x/a" }), json!({ "topic": "$delayed/1/a", "client_id": "reader" })] {
+        assert_eq!(post(body).await, StatusCode::UNPROCESSABLE_ENTITY);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_stay_in_their_tenant_and_those_that_fill_its_quota_are_all_delivered() {
+    let cluster = PROFILE.start_with(1, &[DELAYS_ON]).await;
+    save(&cluster, "users/acme", json!({ "password_hash": BCRYPT_HASH, "tenant": "acme" })).await;
+    save(&cluster, "tenants/acme", json!({ "max_queued_bytes": 20_000 })).await;
+    let options = |client_id| ClientOptions::v5(client_id).credentials("acme", PASSWORD);
+    let mut stranger = subscriber(&cluster, 0, &ClientOptions::v5("stranger"), "cmd").await;
+    assert_eq!(reason_for(&mut stranger, "$delayed/1/$tenant/acme/cmd").await, ReasonCode::NotAuthorized);
+    for client_id in ["pump", "valve"] {
+        subscriber(&cluster, 0, &options(client_id).persistent(), "cmd").await.disconnect().await;
+    }
+    let mut backend = subscriber(&cluster, 0, &options("backend"), "cmd").await;
+    let mut accepted = 0;
+    while !backend.publish_with(new_publish("$delayed/2/cmd", [0; 1_000], QoS::AtLeastOnce)).await.is_error() {
+        accepted += 1;
+        assert!(accepted <= 20, "the quota does not apply");
+    }
+    assert!(accepted > 0);
+    for _ in 0..accepted {
+        backend.next_message(HANG_TIMEOUT).await;
+    }
+    let mut pump = RawClient::connect(cluster.nodes[0].mqtt(), &options("pump").persistent()).await;
+    for _ in 0..accepted {
+        assert_eq!(pump.next_message(HANG_TIMEOUT).await.topic, "cmd");
+    }
+    stranger.ping().await;
+    assert_eq!(stranger.buffered_messages().count(), 0);
+}
+
+#[apply(simulated!)]
+async fn prefix_is_an_ordinary_topic_by_default_and_health_names_the_setting() {
+    let cluster = PROFILE.start(1).await;
+    let mut client = subscriber(&cluster, 0, &ClientOptions::v5("backend"), "$delayed/1/a").await;
+    client.publish("$delayed/1/a", b"now", QoS::AtLeastOnce).await;
+    assert_eq!(client.next_message(HANG_TIMEOUT).await.topic, "$delayed/1/a");
+    assert_eq!(reason_for(&mut client, "$delayed/1/b").await, ReasonCode::NoMatchingSubscribers);
+    wait_for_warnings(&cluster.nodes[0].api(), "prefix_off", &["listeners.tcp.delayed_publishing"]).await;
+}
