@@ -6,6 +6,7 @@
 mod backlog;
 mod bench;
 mod budget;
+mod delayed;
 mod forwarding;
 mod fuzz;
 mod growth;
@@ -27,6 +28,7 @@ enum Tool {
     Backlog(backlog::BacklogArgs),
     Bench(bench::ComparisonArgs),
     Budget(budget::BudgetArgs),
+    Delayed(delayed::DelayedArgs),
     Forwarding(forwarding::ForwardingCostArgs),
     Fuzz(fuzz::FuzzArgs),
     Growth(growth::GrowthArgs),
@@ -45,6 +47,7 @@ fn main() -> ExitCode {
         Tool::Backlog(arguments) => return backlog::run(arguments),
         Tool::Bench(arguments) => bench::run(arguments),
         Tool::Budget(arguments) => return budget::run(arguments),
+        Tool::Delayed(arguments) => return delayed::run(arguments),
         Tool::Forwarding(arguments) => forwarding::run(arguments),
         Tool::Fuzz(arguments) => return fuzz::run(arguments),
         Tool::Growth(arguments) => return growth::run(arguments),

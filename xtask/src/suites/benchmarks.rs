@@ -42,7 +42,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
             .builds(&[BROKER, BuildTarget::Tools(BuildProfile::Release)]),
     );
     steps.push(forwarding.builds(&[BROKER, BuildTarget::Tools(BuildProfile::Release)]));
-    for tool in ["backlog", "growth", "hostile", "rule"] {
+    for tool in ["backlog", "delayed", "growth", "hostile", "rule"] {
         steps.push(Step::tool(tool, CpuLoad::Full, tool, BuildProfile::Release, &[]));
     }
     for bench in ["codec", "history", "inbox", "reaper", "roster"] {
