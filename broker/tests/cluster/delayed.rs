@@ -137,7 +137,7 @@ async fn http_api_and_rules_delay_messages_too() {
     save(&cluster, "sinks/close", rule).await;
     let mut reader = subscriber(&cluster, 0, &ClientOptions::v5("reader"), "close/#").await;
     let post = async |body: Value| {
-        cluster.nodes[0].api().request(Method::POST, "publish", Some(&body)).await.expect("request failed").status()
+        cluster.nodes[0].api().request(Method::POST, "/api/v1/publish", Some(&body)).await.expect("request failed").status()
     };
     let sent_at = Instant::now();
     assert_eq!(post(json!({ "topic": "$delayed/1/door/7", "payload": "open", "qos": 1 })).await, StatusCode::OK);
