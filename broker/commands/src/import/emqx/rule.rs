@@ -6,10 +6,15 @@ use serde_json::{Value, json};
 
 use super::term::ErlangTerm;
 use crate::import::plan::{ImportPlan, exact_match, merge_objects};
-use crate::import::report::ImportOutcome::Different;
+use crate::import::report::ImportOutcome::{Different, Skipped};
 
 /// Maximum number of policies into which one `and` condition may expand.
 const MAX_COMBINATIONS: usize = 1_000;
+
+/// The prefix that EMQX removes from every topic and filter before it checks the rules.
+const DELAYED_PREFIX: &str = "$delayed/";
+/// The prefixes that EMQX removes from a subscription's filter before it checks the rules.
+const SUBSCRIPTION_PREFIXES: [&str; 2] = ["$queue/", "$exclusive/"];
 
 /// The state of translating one ACL rule.
 struct RuleTranslator {
@@ -28,7 +33,7 @@ pub fn add_policies(
     let mut rule = RuleTranslator { is_deny: effect == "deny", is_exact: true };
     let common = merge_objects(&json!({ "effect": effect }), &translate_actions(action)?);
     let clients = rule.translate_principal(principal);
-    let topics = rule.translate_topics(topics)?;
+    let topics = rule.translate_matchable_topics(subject, topics, &common["actions"], plan)?;
     let first = plan.next_policy_name();
     for client in &clients {
         topics
@@ -114,23 +119,53 @@ impl RuleTranslator {
     }
 
     /// Translates a rule's topics into alternatives, each being the fields of one policy.
-    fn translate_topics(&mut self, topics: &ErlangTerm) -> Option<Vec<Value>> {
+    ///
+    /// Topics that never match in EMQX are reported and left out, so that they do not begin to take effect.
+    fn translate_matchable_topics(
+        &mut self,
+        subject: &str,
+        topics: &ErlangTerm,
+        actions: &Value,
+        plan: &mut ImportPlan,
+    ) -> Option<Vec<Value>> {
         if topics.atom() == "all" {
             return Some(vec![json!({})]);
         }
-        let mut translated = RuleTopics::new(if self.is_deny { PolicyEffect::Deny } else { PolicyEffect::Allow });
+        let has_action = |action: &str| actions.as_array().is_some_and(|actions| actions.contains(&json!(action)));
+        let mut ordinary = Vec::new();
+        let mut publish_only = Vec::new();
         for topic in topics.list()? {
-            match topic.as_tagged_pair() {
-                Some(("eq", filter)) => translated.add(&format!("eq {}", filter.text()?)),
-                _ => translated.add(topic.text()?),
+            let topic = match topic.as_tagged_pair() {
+                Some(("eq", filter)) => format!("eq {}", filter.text()?),
+                _ => topic.text()?.to_owned(),
+            };
+            let filter = topic.strip_prefix("eq ").unwrap_or(&topic);
+            let reason = "EMQX checks only the topic after that prefix, so write the rule for that topic";
+            if filter.starts_with(DELAYED_PREFIX) {
+                plan.note(Skipped, subject, format!("{filter} has never matched: {reason}"));
+            } else if has_action("sub") && SUBSCRIPTION_PREFIXES.iter().any(|prefix| filter.starts_with(prefix)) {
+                plan.note(Skipped, subject, format!("{filter} has never matched a subscription: {reason}"));
+                publish_only.extend(has_action("pub").then_some(topic));
+            } else {
+                ordinary.push(topic);
             }
         }
+        let mut alternatives = self.translate_topics(&ordinary);
+        let for_publishes = self.translate_topics(&publish_only);
+        alternatives.extend(for_publishes.iter().map(|fields| merge_objects(fields, &json!({ "actions": ["pub"] }))));
+        Some(alternatives)
+    }
+
+    /// Translates topics in the syntax of [`RuleTopics::add`] into alternatives.
+    fn translate_topics(&mut self, topics: &[String]) -> Vec<Value> {
+        let mut translated = RuleTopics::new(if self.is_deny { PolicyEffect::Deny } else { PolicyEffect::Allow });
+        topics.iter().for_each(|topic| translated.add(topic));
         self.is_exact &= translated.is_lossless();
         let policies = translated.into_policies().into_iter().map(|(matching, resources)| match matching {
             Some(matching) => json!({ "match": matching, "resources": resources }),
             None => json!({}),
         });
-        Some(policies.collect())
+        policies.collect()
     }
 }
 
