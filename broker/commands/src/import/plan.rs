@@ -94,7 +94,19 @@ impl ImportPlan {
         value: impl Into<toml::Value>,
         difference: &str,
     ) -> bool {
-        let value = value.into();
+        let outcome = if difference.is_empty() { ImportOutcome::Unchanged } else { ImportOutcome::Different };
+        self.set_with_outcome(subject, key, value.into(), outcome, difference)
+    }
+
+    /// Like [`Self::set_with_difference`], but reports a valid value under `outcome`.
+    pub fn set_with_outcome(
+        &mut self,
+        subject: impl Display,
+        key: &str,
+        value: toml::Value,
+        outcome: ImportOutcome,
+        difference: &str,
+    ) -> bool {
         if let Some(allowed) = allowed_values_if_invalid(key, &value) {
             self.note(ImportOutcome::Skipped, subject, format!("{key} must be {allowed}"));
             return false;
@@ -102,8 +114,8 @@ impl ImportPlan {
         let may_be_secret = ["secret", "url", "jwks"].iter().any(|end| key.ends_with(end));
         let shown = if may_be_secret { key.to_owned() } else { format!("{key} = {value}") };
         match difference {
-            "" => self.note(ImportOutcome::Unchanged, subject, shown),
-            _ => self.note(ImportOutcome::Different, subject, format!("{shown}: {difference}")),
+            "" => self.note(outcome, subject, shown),
+            _ => self.note(outcome, subject, format!("{shown}: {difference}")),
         }
         self.set_unreported(key, value);
         true

@@ -22,9 +22,10 @@ pub fn translate(
     root: &PathResolver,
     plan: &mut ImportPlan,
 ) -> Result<(), ImportError> {
-    let deny_action = if authorization.take_equals("deny_action", "disconnect") { "disconnect" } else { "drop" };
+    let emqx_deny_action = authorization.take_choice("deny_action", &["ignore", "disconnect"], plan);
+    let deny_action = if emqx_deny_action == Some("disconnect") { "disconnect" } else { "drop" };
     plan.set(authorization.path("deny_action"), "access.deny_action", deny_action);
-    let allowed_unmatched_in_emqx = authorization.take_equals("no_match", "allow");
+    let allowed_unmatched_in_emqx = authorization.take_choice("no_match", &["allow", "deny"], plan) == Some("allow");
     let mut allows_unmatched = allowed_unmatched_in_emqx;
     let mut uses_server = false;
     for (_, mut source) in authorization.take_section("sources").into_children() {
@@ -102,7 +103,7 @@ fn enable_http_method(plan: &mut ImportPlan) {
 fn translate_cache(mut cache: HoconSection, plan: &mut ImportPlan) {
     const ACL_CACHE_KEY: &str = "access.http.acl_cache_ttl";
     let excludes = cache.take_section("excludes");
-    if cache.take_equals("enable", "false") {
+    if cache.take_flag("enable", plan) == Some(false) {
         cache.take_section("ttl");
         plan.set(cache.path("enable"), ACL_CACHE_KEY, "0s");
     } else if excludes.is_empty() {
@@ -110,6 +111,9 @@ fn translate_cache(mut cache: HoconSection, plan: &mut ImportPlan) {
     } else {
         cache.take_section("ttl");
         plan.set_with_difference(excludes, ACL_CACHE_KEY, "0s", "no topic can be excluded, so nothing is cached");
+    }
+    if cache.contains("max_size") {
+        plan.note(Skipped, cache.take_section("max_size"), "a connection caches up to 4096 decisions");
     }
     cache.report_remaining(plan);
 }

@@ -38,7 +38,7 @@ pub fn translate(config: &mut HoconSection, listeners: &[ImportedListener], plan
     let has_certificates = listeners.iter().any(|listener| listener.verifies_peer || listener.is_proxied);
     for key in IDENTITY_KEYS {
         for listener in listeners {
-            config.take_section(&format!("zones.{}.mqtt.{key}", listener.zone));
+            config.take_text(&format!("zones.{}.mqtt.{key}", listener.zone));
         }
         let is_on = config.take_text(&format!("mqtt.{key}")).is_some_and(|value| value != "disabled");
         if is_on && !has_certificates && [USERNAME_KEY, CLIENT_ID_KEY].contains(&key) {

@@ -1,9 +1,9 @@
-//! Translates EMQX's listeners and their TLS settings.
+//! Translates EMQX's listeners: their addresses, certificates and logins. `settings` translates their other options.
 
 use std::net::SocketAddr;
 
 use super::identity::IDENTITY_KEYS;
-use super::section::{HoconSection, ValueFormat};
+use super::section::HoconSection;
 use crate::import::error::ImportError;
 use crate::import::mount_point;
 use crate::import::plan::ImportPlan;
@@ -22,6 +22,9 @@ pub struct ImportedListener {
     pub verifies_peer: bool,
     /// Whether it expects a PROXY header.
     pub is_proxied: bool,
+    pub is_websocket: bool,
+    /// Its settings that this module does not read.
+    pub options: HoconSection,
 }
 
 /// Adds every supported listener to the plan, and reports the others as skipped.
@@ -32,8 +35,11 @@ pub fn translate(
 ) -> Result<Vec<ImportedListener>, ImportError> {
     let mut imported = Vec::new();
     for (kind, group) in listeners.into_children() {
+        if group.as_text().is_some() {
+            plan.note(Skipped, &group, "its value cannot be read: it must be a section with listeners");
+        }
         for (_, mut listener) in group.into_children() {
-            match skip_reason(&kind, &mut listener) {
+            match skip_reason(&kind, &mut listener, plan) {
                 Some(reason) => plan.note(Skipped, listener, reason),
                 None => imported.extend(add_listener(if kind == "ssl" { "tls" } else { &kind }, listener, root, plan)?),
             }
@@ -43,11 +49,15 @@ pub fn translate(
 }
 
 /// Returns why the listener cannot be imported, or would be less secure if it were.
-fn skip_reason(kind: &str, listener: &mut HoconSection) -> Option<&'static str> {
-    let rules = listener.take_section("access_rules").into_children();
+fn skip_reason(kind: &str, listener: &mut HoconSection, plan: &mut ImportPlan) -> Option<&'static str> {
+    let is_deleted = listener.is_empty() || listener.as_text().is_some();
+    let switches = ["enable", "enabled"].map(|key| listener.take_flag(key, plan));
+    let rules = listener.take_section("access_rules");
+    // A single rule may stand without a list.
+    let rules = if rules.as_text().is_some() { vec![(String::new(), rules)] } else { rules.into_children() };
     let skip_reasons = [
-        (listener.is_empty() || listener.as_text().is_some(), "it was deleted"),
-        (listener.take_equals("enable", "false") || listener.take_equals("enabled", "false"), "it is switched off"),
+        (is_deleted, "it was deleted"),
+        (switches.contains(&Some(false)), "it is switched off"),
         (!["tcp", "ssl", "ws", "wss"].contains(&kind), "listeners speak TCP, TLS and WebSocket"),
         (
             listener.peek("mountpoint").is_some_and(|text| !text.is_empty() && tenant_for(text).is_none()),
@@ -81,7 +91,8 @@ fn add_listener(
         return Ok(None);
     };
     let is_tls = ["tls", "wss"].contains(&kind);
-    let verifies_peer = is_tls && listener.take_equals("ssl_options.verify", "verify_peer");
+    let verifies_peer = is_tls
+        && listener.take_choice("ssl_options.verify", &["verify_peer", "verify_none"], plan) == Some("verify_peer");
     let mut files = Vec::new();
     for (is_needed, emqx_key, leaf, file_suffix) in [
         (is_tls, "ssl_options.certfile", "tls.cert", ".crt"),
@@ -122,26 +133,27 @@ fn add_listener(
     }
     if let Some(authorities) = authorities.filter(|_| verifies_peer) {
         let subject = listener.path("ssl_options.verify");
-        let client_auth =
-            if listener.take_equals("ssl_options.fail_if_no_peer_cert", "true") { "required" } else { "optional" };
+        let is_required = listener.take_flag("ssl_options.fail_if_no_peer_cert", plan) == Some(true);
+        let client_auth = if is_required { "required" } else { "optional" };
         plan.set(&subject, &key("tls.client_auth"), client_auth);
         plan.set(&subject, &key("tls.client_cert_authenticates"), false);
         plan.accept_legacy_certificates(&subject, &key("tls"));
         plan.report_expired_authorities(&subject, &authorities);
     }
     let is_proxied = translate_proxy(kind, &name, &mut listener, plan);
-    translate_options(&name, &mut listener, plan);
+    translate_authentication_switch(&name, &mut listener, plan);
+    report_tls_versions(&mut listener, plan);
     let own_settings =
         IDENTITY_KEYS.into_iter().filter_map(|key| Some((key, listener.path(key), listener.take_text(key)?)));
     let own_settings = own_settings.collect();
     let zone = listener.take_text("zone").unwrap_or_else(|| "default".to_owned());
-    listener.report_remaining(plan);
-    Ok(Some(ImportedListener { name, zone, own_settings, verifies_peer, is_proxied }))
+    let is_websocket = kind.starts_with("ws");
+    Ok(Some(ImportedListener { name, zone, own_settings, verifies_peer, is_proxied, is_websocket, options: listener }))
 }
 
 /// Translates how a listener learns the addresses of clients behind a proxy. Returns whether it uses the PROXY protocol.
 fn translate_proxy(kind: &str, name: &str, listener: &mut HoconSection, plan: &mut ImportPlan) -> bool {
-    let is_proxied = listener.take_equals("proxy_protocol", "true");
+    let is_proxied = listener.take_flag("proxy_protocol", plan) == Some(true);
     if is_proxied {
         plan.set_proxy_protocol(listener.path("proxy_protocol"), name, "any");
     } else if kind.starts_with("ws") {
@@ -153,29 +165,10 @@ fn translate_proxy(kind: &str, name: &str, listener: &mut HoconSection, plan: &m
     is_proxied
 }
 
-/// Translates a listener's limits, WebSocket path and authentication switch, and reports its
-/// unsupported checks.
-fn translate_options(name: &str, listener: &mut HoconSection, plan: &mut ImportPlan) {
-    // In EMQX's paths, `[...]` stands for any rest.
-    if listener.peek("websocket.mqtt_path").is_some_and(|path| path.contains("[...]")) {
-        plan.set_with_difference(
-            listener.take_section("websocket.mqtt_path"),
-            &format!("listeners.{name}.path"),
-            "*",
-            "any path",
-        );
-    }
-    for (emqx_key, leaf, format) in [
-        ("max_connections", "max_connections", ValueFormat::Number),
-        ("max_conn_rate", "connect_rate", ValueFormat::Number),
-        ("messages_rate", "client_publish_rate", ValueFormat::Number),
-        ("bytes_rate", "client_publish_byte_rate", ValueFormat::Size),
-        ("websocket.mqtt_path", "path", ValueFormat::Text),
-    ] {
-        listener.translate_setting(emqx_key, &format!("listeners.{name}.{leaf}"), format, "", plan);
-    }
+/// Translates `enable_authn`, with which a listener skips the authenticators, or refuses anonymous clients.
+fn translate_authentication_switch(name: &str, listener: &mut HoconSection, plan: &mut ImportPlan) {
     let subject = listener.path("enable_authn");
-    match listener.take_text("enable_authn").as_deref() {
+    match listener.take_choice("enable_authn", &["true", "false", "quick_deny_anonymous"], plan) {
         Some("false") => {
             plan.set(&subject, &format!("listeners.{name}.anonymous"), true);
             plan.set(&subject, &format!("listeners.{name}.unknown_username"), "trust");
@@ -191,18 +184,14 @@ fn translate_options(name: &str, listener: &mut HoconSection, plan: &mut ImportP
         }
         _ => {}
     }
-    for key in
-        ["ssl_options.enable_crl_check", "ssl_options.verify_peer_ext_key_usage", "websocket.check_origin_enable"]
-    {
-        if listener.peek(key).is_some_and(|value| value != "false") {
-            plan.note(MorePermissive, listener.take_section(key), "this is not checked");
-        }
-    }
-    let versions = listener.take_section("ssl_options.versions").into_children();
+}
+
+fn report_tls_versions(listener: &mut HoconSection, plan: &mut ImportPlan) {
+    let versions = listener.take_section("ssl_options.versions");
     if !versions.is_empty() {
-        let was_tls13_only = versions.iter().all(|(_, version)| version.as_text() == Some("tlsv1.3"));
+        let allowed_both = versions.contains_value("tlsv1.2") && versions.contains_value("tlsv1.3");
         plan.note(
-            if was_tls13_only { MorePermissive } else { Different },
+            if allowed_both { Different } else { MorePermissive },
             listener.path("ssl_options.versions"),
             "always TLS 1.2 and 1.3",
         );

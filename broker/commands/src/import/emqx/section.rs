@@ -1,17 +1,20 @@
 //! Reads EMQX's configuration by removing settings from it, so that the unread ones can be reported afterwards.
 
 use std::fmt;
+use std::time::Duration;
 
-use rollcall_config::{format_size, parse_duration, parse_size};
+use rollcall_config::format_duration;
 use serde_json::Value;
 
+use super::units::parse_duration_ms;
 use crate::import::error::ImportError;
 use crate::import::pem::PemText;
 use crate::import::plan::ImportPlan;
-use crate::import::report::ImportOutcome::{Different, Skipped};
+use crate::import::report::ImportOutcome::{MorePermissive, Skipped};
 use crate::import::source::PathResolver;
 
 /// A subtree of EMQX's configuration. It is displayed as its dotted path.
+#[derive(Clone)]
 pub struct HoconSection {
     path: String,
     value: Value,
@@ -21,29 +24,15 @@ pub struct HoconSection {
 #[derive(Clone, Copy)]
 pub enum ValueFormat {
     Text,
-    Flag,
-    Number,
-    Size,
     Duration,
 }
 
 impl ValueFormat {
-    /// Converts an EMQX value to our notation. Rates must be per second, and lose that suffix.
-    fn convert(self, text: &str) -> Option<toml::Value> {
-        let amount = text.trim_end_matches("/s").trim_end_matches("/1s");
+    /// Converts an EMQX value to our notation.
+    fn convert(self, text: &str) -> Option<String> {
         match self {
-            ValueFormat::Text => Some(text.into()),
-            ValueFormat::Flag => text.parse::<bool>().ok().map(Into::into),
-            ValueFormat::Number => amount.parse::<i64>().ok().map(Into::into),
-            ValueFormat::Size => {
-                let size = amount.to_uppercase();
-                let bytes = size.trim_end_matches('B').parse().ok().or_else(|| parse_size(&size.replace('B', "iB")));
-                bytes.map(|bytes| format_size(bytes).into())
-            }
-            ValueFormat::Duration => {
-                let forms = [text.to_lowercase(), format!("{text}ms")];
-                forms.into_iter().find(|form| parse_duration(form).is_some()).map(Into::into)
-            }
+            ValueFormat::Text => Some(text.to_owned()),
+            ValueFormat::Duration => parse_duration_ms(text).map(|ms| format_duration(Duration::from_millis(ms))),
         }
     }
 }
@@ -79,9 +68,23 @@ impl HoconSection {
         self.value.as_str()
     }
 
+    fn get(&self, key: &str) -> &Value {
+        key.split('.').fold(&self.value, |value, name| &value[name])
+    }
+
+    /// Returns whether there is a setting at or below the dotted path `key`.
+    pub fn contains(&self, key: &str) -> bool {
+        !is_empty(self.get(key))
+    }
+
     /// Returns a non-empty string setting without removing it.
     pub fn peek(&self, key: &str) -> Option<&str> {
-        key.split('.').fold(&self.value, |value, name| &value[name]).as_str().filter(|text| !text.is_empty())
+        self.get(key).as_str().filter(|text| !text.is_empty())
+    }
+
+    /// Returns a copy of the subtree at the dotted path `key`, which is empty if there is none.
+    pub fn peek_section(&self, key: &str) -> HoconSection {
+        HoconSection { path: self.path(key), value: self.get(key).clone() }
     }
 
     /// Removes and returns the subtree at the dotted path `key`, which is empty if there is none.
@@ -90,9 +93,35 @@ impl HoconSection {
         HoconSection { path: self.path(key), value: value.unwrap_or_default() }
     }
 
-    /// Removes a setting, and returns it if it is a non-empty string.
+    /// Like [`Self::take_section`], but anything other than an object stays, and so is reported later.
+    pub fn take_object(&mut self, key: &str) -> HoconSection {
+        if self.get(key).is_object() {
+            self.take_section(key)
+        } else {
+            HoconSection { path: self.path(key), value: Value::Null }
+        }
+    }
+
+    /// Removes a string setting, and returns it unless it is empty. An object or a list stays, and so is reported later.
     pub fn take_text(&mut self, key: &str) -> Option<String> {
+        self.get(key).as_str()?;
         self.take_section(key).as_text().filter(|text| !text.is_empty()).map(str::to_owned)
+    }
+
+    /// Removes a setting, and returns it if it is one of `choices`. Any other value is reported.
+    pub fn take_choice(&mut self, key: &str, choices: &[&'static str], plan: &mut ImportPlan) -> Option<&'static str> {
+        let setting = self.take_section(key);
+        let choice = choices.iter().copied().find(|choice| setting.as_text() == Some(choice));
+        if choice.is_none() && !setting.is_empty() {
+            let result = format!("its value cannot be read, and is ignored: it must be {}", choices.join(" or "));
+            plan.note(MorePermissive, setting, result);
+        }
+        choice
+    }
+
+    /// Like [`Self::take_choice`], for a boolean.
+    pub fn take_flag(&mut self, key: &str, plan: &mut ImportPlan) -> Option<bool> {
+        self.take_choice(key, &["true", "false"], plan).map(|choice| choice == "true")
     }
 
     /// Removes a setting, and returns whether it equals `wanted`.
@@ -140,11 +169,11 @@ impl HoconSection {
     ) {
         let Some(text) = self.take_text(emqx_key) else { return };
         match format.convert(&text) {
-            Some(value) if key.contains(".max_") || key.ends_with("_rate") => {
-                plan.set_limit(self.path(emqx_key), key, value, difference);
-            }
             Some(value) => _ = plan.set_with_difference(self.path(emqx_key), key, value, difference),
-            None => plan.note(Different, self.path(emqx_key), format!("the default of {key} applies")),
+            None => {
+                let result = format!("its value cannot be read, so the default of {key} applies");
+                plan.note(MorePermissive, self.path(emqx_key), result);
+            }
         }
     }
 
@@ -173,15 +202,25 @@ impl HoconSection {
         if names.is_empty() { "all of it".into() } else { names.join(", ") }
     }
 
+    /// Returns the path for the report, followed by the names in it if this is an object.
+    pub fn describe(&self) -> String {
+        if self.value.is_object() { format!("{self}: {}", self.summarize_names()) } else { self.to_string() }
+    }
+
     /// Reports the unread settings as skipped, with one row for each object.
     pub fn report_remaining(self, plan: &mut ImportPlan) {
+        for (subject, names) in self.into_remaining() {
+            plan.note(Skipped, subject, format!("there is no setting for {names}"));
+        }
+    }
+
+    /// Returns each object that has unread settings, as its subject in the report and a list of their names.
+    pub fn into_remaining(self) -> Vec<(String, String)> {
         let subject = self.path("…");
         let children = self.into_children().into_iter().filter(|(_, child)| !child.is_empty());
         let (objects, values): (Vec<_>, Vec<_>) = children.partition(|(_, child)| child.value.is_object());
         let names: Vec<_> = values.into_iter().map(|(name, _)| name).collect();
-        if !names.is_empty() {
-            plan.note(Skipped, subject, format!("there is no setting for {}", names.join(", ")));
-        }
-        objects.into_iter().for_each(|(_, object)| object.report_remaining(plan));
+        let own = (!names.is_empty()).then(|| (subject, names.join(", ")));
+        own.into_iter().chain(objects.into_iter().flat_map(|(_, object)| object.into_remaining())).collect()
     }
 }
