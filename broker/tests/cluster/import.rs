@@ -2,4 +2,5 @@
 
 mod access;
 mod emqx;
+mod emqx_schema;
 mod settings;
