@@ -15,6 +15,7 @@ pub mod p17_packets_in_order;
 pub mod p18_receipts;
 pub mod p19_tenants;
 pub mod p1_one_owner;
+pub mod p20_delayed;
 pub mod p2_exact_limits;
 pub mod p3_suback;
 pub mod p4_majority_of_disks;
@@ -51,6 +52,7 @@ pub fn check_all(history: &RunHistory) -> Vec<Verdict> {
         p17_packets_in_order::check(history),
         p18_receipts::check(history),
         p19_tenants::check(history),
+        p20_delayed::check(history),
     ]
 }
 

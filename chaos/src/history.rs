@@ -4,6 +4,7 @@
 
 pub mod command;
 mod connection;
+pub mod delayed;
 mod event;
 pub mod pipeline;
 pub mod presence;
@@ -28,6 +29,7 @@ pub use will::{LiveWillWatch, RegisteredWill, WillDisposition};
 use crate::durable::check::{ReceivedMessages, SentMessages};
 use crate::durable::plan::StreamPlan;
 use crate::history::command::CommandRecord;
+use crate::history::delayed::DelayedHistory;
 use crate::history::pipeline::PipelineRound;
 use crate::history::presence::PresenceHistory;
 use crate::history::shared_group::SharedGroupHistory;
@@ -267,6 +269,8 @@ pub struct RunHistory {
     pub commands: BTreeMap<String, CommandRecord>,
     /// What the clients of tenants, and strangers to them, have observed (P19).
     pub tenants: Vec<TenantObservation>,
+    /// The delayed messages and their deliveries (P20).
+    pub delayed: DelayedHistory,
     /// Descriptions of violations that clients detected on their own.
     pub findings: Vec<String>,
     /// The `seq` of each event that the file sink has written, if the run has one.

@@ -9,6 +9,7 @@ pub mod collector;
 pub mod commands;
 pub mod comparison;
 pub mod crowd;
+pub mod delayed;
 pub mod devices;
 pub mod event_sink;
 pub mod event_stream;

@@ -35,6 +35,7 @@ pub use scenario::{BASE_SETTINGS, LARGE_INBOX_SETTINGS, Scenario, StreamLoad};
 use crate::cluster::{ClusterSetup, DiskMode, ProcessCluster};
 use crate::durable::workload::DurableWorkload;
 use crate::history::{RunHistory, RunRecorder};
+use crate::load::delayed;
 use crate::options::ClusterArgs;
 use crate::run::clients::ClientKind;
 use crate::run::schedule::{FaultKind, FaultSchedule};
@@ -79,7 +80,7 @@ pub struct RunArgs {
     /// MiB of each node's disk, where clients fill it.
     #[arg(long, default_value_t = 400, value_name = "MIB")]
     disk: u32,
-    /// Seconds by which a revocation may be late: the nodes and all clients share this machine.
+    /// Seconds by which a revocation or a delayed message may be late: the nodes and all clients share this machine.
     #[arg(long, default_value_t = 1.0, value_name = "SECONDS")]
     slack: f64,
     /// Nodes keep only this many events, so that new and repaired nodes must copy the presence history from a peer.
@@ -121,6 +122,11 @@ pub async fn run(arguments: &RunArgs) -> anyhow::Result<()> {
     if scenario.declares_shared_group && !arguments.options.broker_has_setting(shared_groups::MARKER_SETTING)? {
         println!("chaos: left out here: the declared group of P16, as this broker cannot declare groups");
         scenario.declares_shared_group = false;
+    }
+    let has_delayed_clients = scenario.clients.contains(&ClientKind::Delayed);
+    if has_delayed_clients && !arguments.options.broker_has_setting(delayed::MARKER_SETTING)? {
+        println!("chaos: left out here: P20, as this broker cannot delay messages");
+        scenario.clients.retain(|kind| *kind != ClientKind::Delayed);
     }
     let mut layout = scenario.layout();
     layout.settings.extend(arguments.options.settings(&[]));

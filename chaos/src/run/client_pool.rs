@@ -17,7 +17,7 @@ use crate::history::{EventWatch, RunRecorder};
 use crate::load::listener::PersistentSubscriber;
 use crate::load::tenants;
 use crate::load::{
-    LoadContext, commands, event_sink, event_stream, rule, state_rule, value_observer, will_observer, wills,
+    LoadContext, commands, delayed, event_sink, event_stream, rule, state_rule, value_observer, will_observer, wills,
 };
 use crate::run::clients::{self, ClientKind};
 use crate::run::scenario::Scenario;
@@ -171,6 +171,7 @@ impl ClientPool {
         wait_for_last_wills(&self.context.recorder).await;
         rule::wait_for_last_alarms(&self.context.recorder).await;
         commands::wait_for_last_receipts(&self.context.recorder).await;
+        delayed::finish(&self.context).await;
         state_rule::read_outputs(&self.context).await;
         if let Some(finishing) = shared_groups {
             finishing.await??;
@@ -203,6 +204,9 @@ async fn create_resources(
     }
     if kinds.contains(&ClientKind::Tenants) {
         tenants::create(context).await?;
+    }
+    if kinds.contains(&ClientKind::Delayed) {
+        listeners.spawn(delayed::start_subscribers(context, stop.subscribe(), SmallRng::from_rng(rng)).await?);
     }
     Ok(())
 }

@@ -7,9 +7,9 @@ use tokio::task::JoinSet;
 
 use crate::load::tenants;
 use crate::load::{
-    LoadContext, absentee, appliance, barrier, bystander, collector, commands, crowd, devices, filler, firmware, held,
-    impatient, limited_group, limits, list, meter, one_shot, operator, presence_reader, probe, retained, rivals, rule,
-    shared, sleeper, state_rule, takeover, wills,
+    LoadContext, absentee, appliance, barrier, bystander, collector, commands, crowd, delayed, devices, filler,
+    firmware, held, impatient, limited_group, limits, list, meter, one_shot, operator, presence_reader, probe,
+    retained, rivals, rule, shared, sleeper, state_rule, takeover, wills,
 };
 use crate::shared_groups;
 
@@ -74,6 +74,8 @@ pub enum ClientKind {
     Bystanders,
     /// Use the same client ids and topics in two tenants, while a stranger tries to get in.
     Tenants,
+    /// Publish delayed messages, some of them retained, to persistent sessions.
+    Delayed,
 }
 
 impl ClientKind {
@@ -111,6 +113,7 @@ impl ClientKind {
             Self::Firmware => Some("P17"),
             Self::Commands => Some("P18"),
             Self::Tenants => Some("P19"),
+            Self::Delayed => Some("P20"),
             // Every run checks the promises of these, or one fault can excuse all their rounds.
             Self::Devices | Self::Takeovers | Self::Crowd | Self::EventSink | Self::Rules => None,
             Self::Shared | Self::Collectors | Self::Limits | Self::Impatient | Self::Held | Self::Bystanders => None,
@@ -134,6 +137,7 @@ impl ClientKind {
             Self::Limits | Self::Rules | Self::Bystanders => return nodes,
             Self::Crowd => 50,
             Self::Commands => return 2,
+            Self::Delayed => return delayed::PUBLISHER_COUNT,
             Self::Absentees | Self::Impatient | Self::Held => 9,
             // Fewer would not reach the limit of their group.
             Self::LimitedGroup => return 6,
@@ -151,7 +155,7 @@ impl ClientKind {
             Self::Collectors | Self::Fillers | Self::LimitedGroup | Self::Firmware => 1,
             Self::Impatient => 1,
             Self::Held | Self::Rules | Self::Bystanders => 2,
-            Self::Shared => 3,
+            Self::Shared | Self::Delayed => 3,
             Self::Commands => 4,
             Self::Tenants => 5,
             Self::Consumers => shared_groups::AVERAGE_CONNECTIONS,
@@ -211,6 +215,7 @@ pub fn start(kinds: &[ClientKind], context: &LoadContext, rng: &mut SmallRng) ->
                 start!(2 * tenants::TENANTS.len(), tenants::run_twin);
                 start!(count, tenants::run_stranger);
             }
+            ClientKind::Delayed => start!(count, delayed::run_publisher),
             ClientKind::Shared => start!(count, shared::run),
             ClientKind::Collectors => start!(count, collector::run),
             ClientKind::Fillers => start!(count, filler::run),

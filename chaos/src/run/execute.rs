@@ -21,6 +21,8 @@ use crate::run::schedule::FaultSchedule;
 
 /// How soon a revocation takes effect, according to P10.
 const PROMISED_REVOCATION_DELAY: Duration = Duration::from_secs(1);
+/// How long a delayed message may wait for the other clients, which fill the shards' queues, and for splits.
+const DELAYED_MESSAGE_SLACK: Duration = Duration::from_secs(4);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs the clients and the faults, and returns the complete history.
@@ -38,6 +40,7 @@ pub async fn execute(
         history.is_simulated = scenario.is_simulated;
         history.connection_limit = limit;
         history.max_revocation_delay = max_revocation_delay;
+        history.delayed.slack = DELAYED_MESSAGE_SLACK + scenario.slack;
     });
     if scenario.checks_presence {
         presence::configure(cluster, recorder).await?;

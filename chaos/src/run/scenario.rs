@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::check::Verdict;
 use crate::cluster::{ClusterLayout, DiskMode};
 use crate::durable::plan::StreamPlan;
+use crate::load::delayed;
 use crate::run::clients::ClientKind;
 use crate::run::schedule::FaultKind;
 use crate::{presence, shared_groups};
@@ -48,7 +49,7 @@ pub struct Scenario {
     pub disks: DiskMode,
     /// The factor by which there are fewer clients than in a full run.
     pub load_divisor: usize,
-    /// How much later than promised a revocation may take effect.
+    /// How much later than promised a revocation may take effect, or a delayed message may arrive.
     pub slack: Duration,
     /// How many events each node keeps, if it deletes older ones.
     pub max_stored_events: Option<u64>,
@@ -80,6 +81,9 @@ impl Scenario {
         }
         if self.checks_presence {
             settings.extend(presence::node_settings());
+        }
+        if self.clients.contains(&ClientKind::Delayed) {
+            settings.push(delayed::NODE_SETTING.to_owned());
         }
         // Later settings win.
         if let Some(max_stored) = self.max_stored_events {
