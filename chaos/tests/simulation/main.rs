@@ -9,6 +9,7 @@
 
 mod access;
 mod accidents;
+mod delayed;
 mod hosts;
 mod logs;
 mod plan;
@@ -38,6 +39,15 @@ fn selected_seeds() -> Vec<u64> {
     (first..first + env_number("ROLLCALL_SEEDS").unwrap_or(DEFAULT_SEED_COUNT)).collect()
 }
 
+/// Returns the first `ROLLCALL_MAX_PROCEDURE_SEEDS` of the selected seeds, for the kinds of which CI runs fewer.
+fn capped_seeds() -> Vec<u64> {
+    let mut seeds = selected_seeds();
+    if let Some(max_count) = env_number("ROLLCALL_MAX_PROCEDURE_SEEDS") {
+        seeds.truncate(max_count as usize);
+    }
+    seeds
+}
+
 #[test]
 fn every_seed_keeps_every_promise() {
     let seeds = selected_seeds();
@@ -61,10 +71,7 @@ fn every_seed_survives_or_reports_its_accidents() {
 
 #[test]
 fn every_seed_survives_its_procedures() {
-    let mut seeds = selected_seeds();
-    if let Some(max_count) = env_number("ROLLCALL_MAX_PROCEDURE_SEEDS") {
-        seeds.truncate(max_count as usize);
-    }
+    let seeds = capped_seeds();
     let totals = run_seeds(RunKind::Procedures, &seeds);
     let is_required =
         |name: &str| name.ends_with("compared") || name.ends_with("checked") || seeds.len() >= SEEDS_FOR_ALL_PROCEDURES;
@@ -88,6 +95,14 @@ fn every_seed_keeps_every_promise_while_shards_change() {
     let left_out: Vec<_> = totals.iter().filter(|(name, count)| is_of_splits(name) && *count == 0).collect();
     assert!(seeds.len() < SEEDS_FOR_ALL_SPLIT_STEPS || left_out.is_empty(), "these seeds leave out {left_out:?}");
     assert!(seeds.len() < SEEDS_FOR_ALL_PROCEDURES || never.is_empty(), "these seeds leave out {never:?}");
+}
+
+#[test]
+fn every_seed_delivers_its_delayed_messages() {
+    let seeds = capped_seeds();
+    let totals = run_seeds(RunKind::Delayed, &seeds);
+    let never: Vec<_> = totals.iter().filter(|(name, count)| name.ends_with("checked") && *count == 0).collect();
+    assert!(seeds.len() < SEEDS_FOR_ALL_COMPARISONS || never.is_empty(), "these seeds leave out {never:?}");
 }
 
 #[test]
@@ -160,6 +175,7 @@ fn one_seed() {
         RunKind::Accidents => seed::simulate_accidents,
         RunKind::Procedures => seed::simulate_procedures,
         RunKind::Splits => seed::simulate_splits,
+        RunKind::Delayed => seed::simulate_delayed,
     };
     let summary = simulate(seed).unwrap_or_else(|error| panic!("{error:#}"));
     seeds::print_summary(&summary);

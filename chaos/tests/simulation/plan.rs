@@ -10,6 +10,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rollcall_chaos::cluster::{ClusterLayout, DiskMode};
 use rollcall_chaos::durable::plan::StreamPlan;
+use rollcall_chaos::load::delayed;
 use rollcall_chaos::run::clients::ClientKind;
 use rollcall_chaos::run::schedule::{FaultKind, FaultSchedule};
 use rollcall_chaos::run::{Scenario, StreamLoad};
@@ -33,6 +34,8 @@ const SEEDS_PER_RULE: u64 = 4;
 const SEEDS_PER_RECEIPTS: u64 = 4;
 /// One in this many seeds has tenants.
 const SEEDS_PER_TENANTS: u64 = 5;
+/// One in this many seeds has delayed messages.
+const SEEDS_PER_DELAYED: u64 = 4;
 /// Every second seed has clients that give up a slow login, whichever other kinds it draws.
 const SEEDS_PER_SLOW_LOGIN: u64 = 2;
 /// In one of this many seeds, an authorizer holds publishes back. So do full disks.
@@ -69,6 +72,11 @@ const SPLIT_SEEDS_PER_PRESENCE: u64 = 4;
 /// Enough for three or four faults. The clients take as long to finish after one.
 const SPLIT_FAULT_PHASE: Duration = Duration::from_secs(13);
 const MAX_SPLIT_FAULT_DURATION: Duration = Duration::from_secs(3);
+/// The cluster sizes of the seeds that have [only delayed messages](crate::delayed). With four nodes, some shards are remote.
+const DELAYED_CLUSTER_SIZES: [usize; 4] = [3, 3, 3, 4];
+/// One in this many of those seeds has room for fewer messages than its clients keep waiting.
+const SEEDS_PER_DELAYED_LIMIT: u64 = 4;
+const SMALL_DELAYED_LIMIT: &str = "delayed.max_messages=16";
 /// Each seed picks one value for each of these keys. The last one is usually the default.
 const LIMIT_CHOICES: [(&str, &[&str]); 10] = [
     ("cluster.shards", &["auto", "1", "2", "3"]),
@@ -108,6 +116,7 @@ impl SeedPlan {
         scenario.clients.extend((seed % SEEDS_PER_RULE == 1).then_some(ClientKind::Rules));
         scenario.clients.extend((seed % SEEDS_PER_RECEIPTS == 2).then_some(ClientKind::Commands));
         scenario.clients.extend((seed % SEEDS_PER_TENANTS == 1).then_some(ClientKind::Tenants));
+        scenario.clients.extend((seed % SEEDS_PER_DELAYED == 3).then_some(ClientKind::Delayed));
         for witness in scenario.faults.iter().flat_map(|fault| witnesses(*fault)) {
             if !scenario.clients.contains(witness) {
                 scenario.clients.push(*witness);
@@ -171,6 +180,7 @@ impl SeedPlan {
         scenario.nodes = pick(&SPLIT_CLUSTER_SIZES, rng);
         scenario.clients = [&SPLIT_CLIENTS[..], &[pick(&EXTRA_SPLIT_CLIENTS, rng)]].concat();
         scenario.clients.extend((seed % SEEDS_PER_TENANTS == 1).then_some(ClientKind::Tenants));
+        scenario.clients.extend((seed % SEEDS_PER_DELAYED == 3).then_some(ClientKind::Delayed));
         scenario.faults = SPLIT_FAULTS.into_iter().filter(|fault| can_inject(*fault, scenario.nodes)).collect();
         scenario.streams.plan.publishers = 4;
         scenario.streams.plan.subscribers = 4;
@@ -180,6 +190,20 @@ impl SeedPlan {
         plan.limits.push(format!("cluster.replicas={}", pick(&[3, 5], rng)));
         plan.layout = plan.scenario.layout();
         plan.layout.settings.extend_from_slice(&plan.limits);
+        plan
+    }
+
+    /// Returns a plan with the same limits, for a small cluster that has only [delayed messages](crate::delayed).
+    pub fn for_delayed(seed: u64) -> Self {
+        let rng = &mut SmallRng::seed_from_u64(!seed);
+        let mut plan = SeedPlan::new(seed);
+        plan.scenario.nodes = pick(&DELAYED_CLUSTER_SIZES, rng);
+        plan.scenario.clients = vec![ClientKind::Delayed];
+        plan.scenario.faults.clear();
+        plan.limits.push(format!("cluster.shards={}", pick(&[1, 2, 2], rng)));
+        plan.limits.extend((seed % SEEDS_PER_DELAYED_LIMIT == 1).then(|| SMALL_DELAYED_LIMIT.to_owned()));
+        let settings = [&plan.limits[..], &[delayed::NODE_SETTING.to_owned()]].concat();
+        plan.layout = ClusterLayout { size: plan.scenario.nodes, settings, ..ClusterLayout::default() };
         plan
     }
 
@@ -241,8 +265,15 @@ fn pick<T: Copy>(values: &[T], rng: &mut SmallRng) -> T {
 fn pick_scenario(fills_disks: bool, rng: &mut SmallRng) -> Scenario {
     let nodes = pick(&CLUSTER_SIZES, rng);
     let is_drawn = |kind: &&ClientKind| {
-        ![ClientKind::Firmware, ClientKind::Rules, ClientKind::Commands, ClientKind::Bystanders, ClientKind::Tenants]
-            .contains(kind)
+        ![
+            ClientKind::Firmware,
+            ClientKind::Rules,
+            ClientKind::Commands,
+            ClientKind::Bystanders,
+            ClientKind::Tenants,
+            ClientKind::Delayed,
+        ]
+        .contains(kind)
             && !kind.needs_slow_access_control()
     };
     let kinds: Vec<_> = ClientKind::value_variants().iter().filter(is_drawn).collect();

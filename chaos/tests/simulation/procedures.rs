@@ -6,6 +6,7 @@
 //! acknowledged message must have arrived, unless its loss was announced.
 
 mod certificates;
+mod delayed;
 mod disturbance;
 mod full_disks;
 mod load;
@@ -152,6 +153,7 @@ impl<'a> ProcedureRun<'a> {
     }
 
     async fn follow_and_settle(&mut self, procedure: Procedure) -> anyhow::Result<()> {
+        let waiting_message = self.publish_delayed(procedure).await?;
         let started_at = clock::now();
         self.follow(procedure).await?;
         self.nodes.wait_until_settled().await?;
@@ -159,6 +161,9 @@ impl<'a> ProcedureRun<'a> {
         (0..MAX_NODES).for_each(|node| machines::set_cpu_share(node, CpuShare::Full));
         self.excuse_reported_second_cluster(procedure, started_at)?;
         self.check_new_load().await?;
+        if let Some(message) = waiting_message {
+            self.expect_delayed(message).await?;
+        }
         self.enlarge_filled_disks().await?;
         self.publish_on_members();
         Ok(())

@@ -7,6 +7,7 @@ use anyhow::ensure;
 use clap::ValueEnum as _;
 use rollcall_chaos::cluster::{ChaosCluster, ClusterLayout};
 use rollcall_chaos::history::{RunHistory, RunRecorder};
+use rollcall_chaos::load::delayed::NODE_SETTING;
 use rollcall_chaos::run::schedule::FaultKind;
 use rollcall_chaos::{check, run};
 use rollcall_simulator::network::NETWORK;
@@ -17,7 +18,7 @@ use crate::hosts::SimulatedHosts;
 use crate::logs;
 use crate::plan::SeedPlan;
 use crate::procedures::{self, Procedure, ProcedureRun};
-use crate::splits;
+use crate::{delayed, splits};
 
 /// Metrics that show whether the small limits have had an effect, with their names in the summary.
 const REPORTED_METRICS: [(&str, &str); 2] = [
@@ -96,6 +97,15 @@ pub fn simulate_accidents(seed: u64) -> anyhow::Result<SeedSummary> {
     Ok(SeedSummary { digest: clock::step_time().as_millis() as u64, counts })
 }
 
+/// Like [`simulate`], but with only [delayed] messages and their own faults.
+pub fn simulate_delayed(seed: u64) -> anyhow::Result<SeedSummary> {
+    logs::init();
+    let run = async |_, mut cluster: SimulatedCluster| delayed::execute(&mut cluster).await;
+    let plan = Arc::new(SeedPlan::for_delayed(seed));
+    let counts = run_cluster(plan.clone(), plan.layout.size, run)?;
+    Ok(SeedSummary { digest: clock::step_time().as_millis() as u64, counts })
+}
+
 /// Like [`simulate`], but with an operator's [procedures] instead of the usual clients and faults.
 pub fn simulate_procedures(seed: u64) -> anyhow::Result<SeedSummary> {
     logs::init();
@@ -104,6 +114,7 @@ pub fn simulate_procedures(seed: u64) -> anyhow::Result<SeedSummary> {
     plan.disk_reserve_bytes = procedures::DISK_RESERVE_BYTES;
     // With few shards, none would ever leave the first node and return.
     plan.layout.settings.push(format!("cluster.shards={}", 2 + seed % 3));
+    plan.layout.settings.push(NODE_SETTING.to_owned());
     let names = std::env::var("ROLLCALL_PROCEDURES").unwrap_or_default();
     let script = names.split_terminator(',').map(|name| Procedure::from_str(name, true).map_err(anyhow::Error::msg));
     let script = script.collect::<anyhow::Result<Vec<_>>>()?;

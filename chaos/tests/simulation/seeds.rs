@@ -26,6 +26,8 @@ pub enum RunKind {
     Procedures,
     /// Like `Faults`, while [shards split and replicas change](crate::splits).
     Splits,
+    /// Only [delayed messages](crate::delayed), with faults, a split and clock jumps.
+    Delayed,
 }
 
 pub fn env_number(name: &str) -> Option<u64> {

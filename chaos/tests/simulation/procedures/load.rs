@@ -172,7 +172,7 @@ pub fn key_in_part(prefix: &str, part: u32, part_count: u32) -> String {
 }
 
 /// Connects to random nodes until one accepts. Also returns whether the session is present.
-async fn connect(ports: &[u16], packet: &ConnectPacket) -> anyhow::Result<(MqttConnection, bool)> {
+pub async fn connect(ports: &[u16], packet: &ConnectPacket) -> anyhow::Result<(MqttConnection, bool)> {
     let deadline = Instant::now() + CLIENT_TIMEOUT;
     loop {
         let port = *ports.choose(&mut rand::rng()).unwrap();

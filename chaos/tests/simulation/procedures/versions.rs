@@ -74,7 +74,7 @@ impl ProcedureRun<'_> {
         Ok(())
     }
 
-    async fn feature_level(&self) -> anyhow::Result<u32> {
+    pub(super) async fn feature_level(&self) -> anyhow::Result<u32> {
         let view = self.nodes.cluster.api.get(self.nodes.any_member(), "cluster?hash=false").await?;
         Ok(view["level"].as_u64().context("the status has no level")?.try_into()?)
     }
