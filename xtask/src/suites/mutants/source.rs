@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn every_promise_has_two_faults() {
         let mutants = load_mutants().unwrap();
-        for promise in (1..=17).map(|number| format!("P{number}")) {
+        for promise in (1..=20).map(|number| format!("P{number}")) {
             assert!(mutants.iter().filter(|mutant| mutant.promise == promise).count() >= 2, "{promise}");
         }
     }
