@@ -89,6 +89,8 @@ pub(crate) struct DowntimeClock {
     estimate: LogClock,
     /// Whether this node, as the roster's leader, has decided how much of its downtime counts.
     is_decided: AtomicBool,
+    /// Whether log time has come close to the estimate, which has then served its purpose.
+    is_reached: AtomicBool,
 }
 
 impl DowntimeClock {
@@ -98,6 +100,7 @@ impl DowntimeClock {
             checkpoint_path: data_dir.join(CHECKPOINT_FILE_NAME),
             estimate: LogClock::default(),
             is_decided: AtomicBool::new(false),
+            is_reached: AtomicBool::new(false),
         };
         if !is_new {
             let now = ClockCheckpoint::now(0);
@@ -110,9 +113,17 @@ impl DowntimeClock {
         clock
     }
 
-    /// Returns the estimated log time, or 0 on a node that has never run before.
+    /// Returns the estimated log time, or 0 on a node that has never run before, and once the log includes the downtime.
     pub(crate) fn now(&self) -> LogTime {
-        self.estimate.now()
+        if self.is_reached.load(Ordering::Acquire) { LogTime(0) } else { self.estimate.now() }
+    }
+
+    /// Discards the estimate if `log_time` is within the tolerance of it. Each election loses a little log time, so the rest would
+    /// grow beyond the tolerance one day. Log time would then jump, and end the delays that have begun since too early.
+    fn discard_if_reached(&self, log_time: LogTime) {
+        if log_time.after(LOG_TIME_TOLERANCE_MS) >= self.now() {
+            self.is_reached.store(true, Ordering::Release);
+        }
     }
 
     /// Returns whether this node has measured downtime that `clock` lacks, and has not compared it with the other
@@ -139,6 +150,7 @@ impl DowntimeClock {
                 sleep(LOG_START_POLL_INTERVAL).await;
                 continue;
             }
+            self.discard_if_reached(log_time);
             let checkpoint = ClockCheckpoint::now(log_time.0);
             if last_written.as_ref().is_none_or(|last| !last.predicts(&checkpoint)) {
                 let writing =
@@ -232,6 +244,17 @@ mod tests {
         write_checkpoint(&tmp.path().join(CHECKPOINT_FILE_NAME), &checkpoint).unwrap();
         let since = boottime().as_millis();
         assert!(DowntimeClock::load(tmp.path(), false).now().0.abs_diff(7 * HOUR_MS + since) < 60_000);
+    }
+
+    #[test]
+    fn downtime_within_the_tolerance_is_never_added_later() {
+        let tmp = tempfile::tempdir().unwrap();
+        let clock = DowntimeClock::load(tmp.path(), false);
+        let estimate = clock.now();
+        clock.discard_if_reached(estimate.before(HOUR_MS));
+        assert!(clock.now() >= estimate);
+        clock.discard_if_reached(clock.now());
+        assert_eq!(clock.now(), LogTime(0));
     }
 
     #[test]
