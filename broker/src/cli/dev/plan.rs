@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::Args;
-use rollcall_config::{ConfigSources, EffectiveConfig, key_from_env_var};
+use rollcall_config::{ConfigSources, EffectiveConfig, ValueOrigin, key_from_env_var};
 
 use super::error::DevError;
 
@@ -79,6 +79,10 @@ const RESERVED_KEYS: [&str; 7] = [
     "http.tls.key",
 ];
 
+/// The settings of each listener that are on in a development cluster. Their default is off only because they change the
+/// meaning of topics that an existing cluster may use.
+const ENABLED_LISTENER_SETTINGS: [&str; 2] = ["delayed_publishing", "queue_subscriptions"];
+
 /// Returns a plan for each node, after validating its configuration.
 pub(super) fn plan_cluster(options: &DevOptions) -> Result<Vec<NodePlan>, DevError> {
     for (flag, first) in
@@ -112,6 +116,7 @@ fn plan_node(
     let sources = ConfigSources { set: assignments.clone(), ..inherited.clone() };
     let effective =
         EffectiveConfig::load(&sources).map_err(|errors| DevError::Config { node: name.clone(), errors })?;
+    assignments.extend(listener_defaults(&effective));
     let (secrets, set): (Vec<String>, Vec<String>) = assignments.into_iter().partition(|assignment| {
         let key = assignment.split('=').next().unwrap_or_default().trim();
         effective.setting(key).is_some_and(|setting| setting.is_secret())
@@ -151,6 +156,14 @@ fn generated_assignments(options: &DevOptions, name: &str, index: u16) -> Vec<St
         set.push(format!("cluster.peers={}", peers.join(",")));
     }
     set
+}
+
+/// Returns the assignments that turn on [`ENABLED_LISTENER_SETTINGS`], except for those that the user has set.
+fn listener_defaults(effective: &EffectiveConfig) -> Vec<String> {
+    let keys_of = |listener| ENABLED_LISTENER_SETTINGS.map(|setting| format!("listeners.{listener}.{setting}"));
+    let has_default =
+        |key: &String| effective.setting(key).is_some_and(|setting| matches!(setting.origin, ValueOrigin::Default));
+    effective.config.listeners.keys().flat_map(keys_of).filter(has_default).map(|key| format!("{key}=true")).collect()
 }
 
 /// Returns the bind addresses set in the environment, which would otherwise be the same on all nodes.
@@ -265,6 +278,19 @@ mod tests {
         let inherited = ConfigSources { env, ..ConfigSources::default() };
         let plan = plan_node(&dev_options_with(&[]), Path::new("rollcall"), &inherited, 2).ok().unwrap();
         assert_eq!(plan.mqtt, ["127.0.0.1:2885".parse().unwrap(), "127.0.0.1:1885".parse().unwrap()]);
+    }
+
+    #[test]
+    fn delayed_and_queue_prefixes_are_on_unless_the_user_sets_them() {
+        let env = [("ROLLCALL__LISTENERS__TCP__DELAYED_PUBLISHING".to_owned(), "false".to_owned())].into();
+        let inherited = ConfigSources { env, ..ConfigSources::default() };
+        let options =
+            dev_options_with(&["listeners.plant.bind=127.0.0.1:2883", "listeners.plant.queue_subscriptions=false"]);
+        let plan = plan_node(&options, Path::new("rollcall"), &inherited, 0).ok().unwrap();
+        let listeners = EffectiveConfig::load(&ConfigSources { set: plan.set, ..inherited }).unwrap().config.listeners;
+        let enabled = |name: &str| [listeners[name].delayed_publishing, listeners[name].queue_subscriptions];
+        assert_eq!(enabled("tcp"), [false, true]);
+        assert_eq!(enabled("plant"), [true, false]);
     }
 
     #[test]
