@@ -124,7 +124,7 @@ SECTIONS = [
         ctl("shared-groups retry workers"), ctl("shared-groups discard workers"), ctl("shared-groups purge workers"), ctl("shared-groups delete workers"),
     ]),
     ("Users and policies", [
-        ctl("users set ann", typed=("secret\r", "secret\r")), ctl("users import users.csv"), ctl("users list"),
+        ctl("users set ann", typed=("secret\r", "secret\r")), ctl("users import users.csv"), ctl("users list"), ctl("users list --never-connected"),
         ctl("users show ann"), ctl("users remove ann"),
         ctl("policies set own --effect allow --action publish,subscribe --resource 'plant/${Username}/#'"), ctl("policies list"),
         ctl("policies show own"), ctl("access settings"), ctl("access check pump-7 publish plant/pump-7/state --username pump-7"), ctl("policies remove own"),

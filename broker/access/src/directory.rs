@@ -5,9 +5,10 @@
 //! be checked again.
 
 pub mod changes;
+mod first_logins;
 pub mod registered;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +29,7 @@ use tokio::time::sleep;
 use super::certificate::ocsp::OcspClient;
 use super::certificate::trust::TrustStore;
 use super::client::{ClientEntry, ClientState, client_key};
-use super::files::current::ActiveFiles;
+use super::files::current::{ActiveFiles, FileUser};
 use super::files::stored::FILES_SECTION;
 use super::space::resolve_bindings;
 use super::{
@@ -40,6 +41,7 @@ use super::{
 use crate::DeviceRegistry;
 use crate::registry::{parse_entry, parse_section, parse_value};
 use changes::AccessChanges;
+use first_logins::FirstLoginQueue;
 
 /// How long registry changes are collected before connected clients are checked again.
 const CHANGE_DEBOUNCE_INTERVAL: Duration = Duration::from_millis(100);
@@ -91,6 +93,7 @@ pub struct AccessDirectory {
     /// Maps each allowed thumbprint to the name of its registered client. Built on demand.
     thumbprints: Mutex<Option<HashMap<String, String>>>,
     pub(super) devices: Option<Arc<dyn DeviceRegistry>>,
+    first_logins: Mutex<FirstLoginQueue>,
     changes: Mutex<AccessChanges>,
     changed: Notify,
     changes_applied: Notify,
@@ -113,6 +116,7 @@ impl AccessDirectory {
             trust_store: Mutex::default(),
             thumbprints: Mutex::default(),
             devices,
+            first_logins: Mutex::default(),
             changes: Mutex::default(),
             changed: Notify::new(),
             changes_applied: Notify::new(),
@@ -328,6 +332,11 @@ impl AccessDirectory {
     /// Returns the configuration key of a users file that has this user.
     pub fn file_with_user(&self, username: &str) -> Option<String> {
         self.files.file_with_user(&self.cluster, username).map(|id| id.to_string())
+    }
+
+    /// Returns the first `count` users of all users files whose names follow `after`.
+    pub fn file_users(&self, after: Option<&str>, count: usize) -> BTreeMap<String, FileUser> {
+        self.files.users_after(&self.cluster, after, count)
     }
 
     /// Returns whether the user's account on this listener is a superuser's.

@@ -21,6 +21,13 @@ pub struct VerifiedLogin {
     pub(crate) is_name_only_trusted: bool,
 }
 
+impl VerifiedLogin {
+    /// Returns whether no method has checked the username, which then counts at most by `unknown_username`.
+    pub fn is_name_only_trusted(&self) -> bool {
+        self.is_name_only_trusted
+    }
+}
+
 /// The names under which a client asks to log in. Nothing but the certificate is verified.
 #[derive(Clone, Copy)]
 pub struct ClaimedIdentity<'a> {

@@ -66,6 +66,7 @@ pub use delayed::DeviceRole;
 pub use directory::changes::AccessChanges;
 pub use directory::{AccessDirectory, AssumedIdentity};
 pub use dry_run::{DisconnectEstimate, ProposedChange};
+pub use files::current::FileUser;
 pub use identity::{ClaimedIdentity, NameProof, ProvedIdentity, VerifiedLogin};
 pub use login_error::{ADDRESS_BLOCKED, LoginError};
 pub use mosquitto::{LineError, LineErrorKind};
@@ -79,9 +80,9 @@ pub use refusal::Refusal;
 pub use request::AccessRequest;
 pub use rules::{CompiledRules, RuleDecision};
 pub use sections::{
-    BLOCK_RULES_SECTION, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, DEVICE_CERTIFICATES_SECTION,
-    MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, REMOVED_TENANT_USERS_SECTION, TOPIC_SPACES_SECTION,
-    USERS_SECTION,
+    BLOCK_RULES_SECTION, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, CONNECTED_USERS_SECTION,
+    DEVICE_CERTIFICATES_SECTION, MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION,
+    REMOVED_TENANT_USERS_SECTION, TOPIC_SPACES_SECTION, USERS_SECTION,
 };
 pub use tenant::TenantError;
 pub use tenant_user::TenantUser;

@@ -16,5 +16,7 @@ pub const APPLIED_SECTION: &str = "applied";
 pub const MAX_NAME_CHARS: usize = 256;
 /// The names of removed users that had a tenant. A certificate or a token for such a name would otherwise log in to the platform.
 pub const REMOVED_TENANT_USERS_SECTION: &str = "removed-tenant-users";
+/// Has an entry for each user, of the registry or of a file, that has ever connected.
+pub const CONNECTED_USERS_SECTION: &str = "connected-users";
 /// The users to which a file no longer gives a tenant, by the file's key and the name, and by the password hash and the name.
 pub(crate) const FORMER_TENANT_USERS_SECTION: &str = "former-tenant-users";

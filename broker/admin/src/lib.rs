@@ -283,7 +283,7 @@ fn access_control_routes() -> ApiRoutes {
         .route(Viewer, routes!(access_check::check_access))
         .route(Viewer, routes!(access::get_access_settings))
         .route(Viewer, routes!(dry_run::preview_access_change_disconnects))
-        .route(Viewer, routes!(access::list_users))
+        .route(Viewer, routes!(registry::users::list::list_users))
         .route(Admin, routes!(user_import::import_users).layer(DefaultBodyLimit::max(user_import::MAX_BODY_BYTES)))
         .route(Viewer, routes!(access::get_user))
         .route(Admin, routes!(access::set_user, access::remove_user))

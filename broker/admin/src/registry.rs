@@ -52,26 +52,35 @@ pub fn list_entries_with_prefix<T: Serialize>(
     query: &ListQuery,
     view: impl Fn(&str, &Bytes) -> Result<T, Problem>,
 ) -> Result<Json<List<T>>, Problem> {
-    let limit = paging::page_size_or_default(query.limit, paging::MAX_PAGE_SIZE)?;
     let roster: Roster = cluster.get()?.roster().clone();
+    let entries = entries_with_prefix(&roster, section, prefix, query.cursor.as_deref());
+    filter_page(entries, query, |name, value| view(name, value).map(Some)).map(Json)
+}
+
+/// Returns the page that begins with `entries`, which are sorted by name. An entry for which `view` has no item is left out.
+fn filter_page<'a, T: Serialize>(
+    entries: impl Iterator<Item = (&'a str, &'a Bytes)>,
+    query: &ListQuery,
+    view: impl Fn(&str, &Bytes) -> Result<Option<T>, Problem>,
+) -> Result<List<T>, Problem> {
+    let limit = paging::page_size_or_default(query.limit, paging::MAX_PAGE_SIZE)?;
     let needle = query.search.as_ref().map(|text| text.to_lowercase());
-    let max_scanned = if needle.is_some() || query.tenant.is_some() { MAX_ENTRIES_SCANNED_PER_SEARCH } else { limit };
     let mut items = Vec::new();
     let mut last = None;
-    for (scanned, (name, value)) in entries_with_prefix(&roster, section, prefix, query.cursor.as_deref()).enumerate() {
-        if items.len() == limit || scanned == max_scanned {
-            return Ok(Json(List { items, next: last.map(str::to_owned) }));
+    for (scanned, (name, value)) in entries.enumerate() {
+        if items.len() == limit || scanned == MAX_ENTRIES_SCANNED_PER_SEARCH {
+            return Ok(List { items, next: last.map(str::to_owned) });
         }
         last = Some(name);
         if query.tenant.is_some() && query.tenant != tenant_of_entry(value) {
             continue;
         }
-        let item = view(name, value)?;
+        let Some(item) = view(name, value)? else { continue };
         if needle.as_ref().is_none_or(|needle| any_json_string_contains(&json!(item), needle)) {
             items.push(item);
         }
     }
-    Ok(Json(List { items, next: None }))
+    Ok(List { items, next: None })
 }
 
 /// How many registry entries one search request scans before it returns a short page.

@@ -134,8 +134,8 @@ pub(crate) struct Resource {
     pub kept_fields: &'static [&'static str],
     /// Returns whether the definition with this name is a list, and its entry has the items of all its owners.
     pub is_union: fn(&str) -> bool,
-    /// Returns the write that keeps a part of a value which must outlast its entry.
-    pub keep_after_removal: fn(name: &str, &Bytes) -> Option<SetRegistryEntry>,
+    /// Returns the further writes of an entry's removal, such as one that keeps a part of its value.
+    pub writes_for_removal: fn(name: &str, &Bytes) -> Vec<SetRegistryEntry>,
     /// Returns the JSON Schema of a definition, and adds those that it refers to.
     pub schema: fn(&mut BTreeMap<String, Value>) -> Value,
 }
@@ -175,7 +175,7 @@ impl Resource {
             secret_fields: &[],
             kept_fields: &[],
             is_union: |_| false,
-            keep_after_removal: |_, _| None,
+            writes_for_removal: |_, _| Vec::new(),
             schema: schema_of::<T>,
         }
     }
@@ -294,7 +294,7 @@ pub(crate) static AUTHORITY_RESOURCE: Resource = Resource {
     registry_name: conversions::serial_number_of_authority,
     // Neither leaving the list out nor adding the authority again must let revoked devices in.
     kept_fields: &["crl"],
-    keep_after_removal: |_, authority| keep_list(authority),
+    writes_for_removal: |_, authority| Vec::from_iter(keep_list(authority)),
     ..Resource::new::<AuthorityDefinition>(
         "authorities",
         CA_CERTIFICATES_SECTION,
@@ -318,7 +318,7 @@ pub(crate) static CLIENT_RESOURCE: Resource = Resource {
 pub(crate) static USER_RESOURCE: Resource = Resource {
     is_build_cached: true,
     kept_fields: &["tenant"],
-    keep_after_removal: users::record_of_removed_user,
+    writes_for_removal: users::writes_for_removed_user,
     uses_tenants: |value| tenant_of_entry(value).is_some(),
     required_level: |value| parse_value::<Account>(value)?.required_level(),
     warnings: |context, _| Vec::from_iter(users_file_warning(&context.services.access, context.name)),

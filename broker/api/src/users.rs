@@ -21,6 +21,9 @@ pub struct MqttUserView {
     pub tenant: Option<String>,
     /// The algorithm of the password hash, such as `argon2id` or `bcrypt`.
     pub hash: String,
+    /// The configuration key of the users file that has the user. Only the list with `never_connected` includes such users.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
 }
 
 /// The body of a request that creates or replaces an MQTT user. Give either `password` or `password_hash`.

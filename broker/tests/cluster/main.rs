@@ -91,6 +91,7 @@ mod message_streams;
 mod metrics;
 mod missing_files;
 mod mqtt;
+mod never_connected;
 mod node_failure;
 mod node_links;
 mod old_formats;

@@ -30,6 +30,14 @@ struct FileUsers {
     of_platform: HashSet<String>,
 }
 
+/// A user in a users file.
+pub struct FileUser {
+    /// The configuration key of the file.
+    pub file: String,
+    /// The account, serialized as in the registry.
+    pub account: Bytes,
+}
+
 /// What a users file says and has said about the tenant of one of its users.
 pub struct FileTenantHistory {
     /// Whether it has the tenant [`NO_TENANT`], instead of just leaving the tenant out.
@@ -107,6 +115,28 @@ impl ActiveFiles {
         let mut files = [(None, &users.shared)].into_iter().chain(of_listeners);
         let (listener, _) = files.find(|(_, accounts)| accounts.contains_key(username))?;
         Some(AccessFileId { kind: AccessFileKind::Users, listener: listener.cloned() })
+    }
+
+    /// Returns the first `count` users whose names follow `after`. Of several files with one name, the shared one comes first.
+    pub fn users_after(&self, cluster: &Cluster, after: Option<&str>, count: usize) -> BTreeMap<String, FileUser> {
+        let mut users = self.users.lock();
+        let users = users.get_or_insert_with(|| self.read_users(cluster));
+        let of_listeners = users.by_listener.iter().map(|(listener, accounts)| (Some(listener), accounts));
+        let files: BTreeMap<_, _> = of_listeners.chain([(None, &users.shared)]).collect();
+        let mut first = BTreeMap::new();
+        for (listener, accounts) in files {
+            let file = AccessFileId { kind: AccessFileKind::Users, listener: listener.cloned() }.to_string();
+            let mut following: Vec<_> = accounts.iter().filter(|(name, _)| Some(name.as_str()) > after).collect();
+            // Logins wait for the lock, so a large file is neither sorted nor copied as a whole.
+            if following.len() > count {
+                following.select_nth_unstable_by_key(count, |(name, _)| *name);
+                following.truncate(count);
+            }
+            for (name, account) in following {
+                first.entry(name.clone()).or_insert_with(|| FileUser { file: file.clone(), account: account.clone() });
+            }
+        }
+        first.into_iter().take(count).collect()
     }
 
     fn read_users(&self, cluster: &Cluster) -> FileUsers {

@@ -70,9 +70,9 @@ impl TransactionBuilder {
         }
         self.required_level = self.required_level.max(after.as_ref().and_then(resource.required_level).unwrap_or(0));
         self.uses_tenants |= after.as_ref().is_some_and(resource.uses_tenants);
-        commands.extend(
-            before.as_ref().filter(|_| after.is_none()).and_then(|value| (resource.keep_after_removal)(name, value)),
-        );
+        if let (Some(value), None) = (before, after) {
+            commands.extend((resource.writes_for_removal)(name, value));
+        }
         match (resource.storage, after) {
             (Storage::Plain, _) | (Storage::Sink, None) => {
                 commands.push(compare_and_swap(resource.section, name, before.clone(), after.clone()));

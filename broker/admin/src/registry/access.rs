@@ -53,36 +53,37 @@ macro_rules! remove_entry_of {
 
 /// Defines the list, get, put and delete handlers of one resource.
 ///
-/// `operation_ids` are for list and get; the others use their names. `nouns` go into summaries. `response` is the type
+/// `list` and `entry` each have a handler, its operation id, its path, and the noun for summaries. `response` is the type
 /// that they return and the function that builds it from an entry. `request` is the schema of a `PUT`'s body. `query` is
 /// its query, with the function that stores the body then. `headers` describes the headers of its response.
 macro_rules! registry_section_routes {
     (
         resource: $resource:ident,
-        handlers: [$list:ident, $get:ident, $put:ident, $delete:ident],
-        operation_ids: [$list_id:literal, $get_id:literal],
-        paths: [$list_path:literal, $entry_path:literal],
-        nouns: [$plural:literal, $singular:literal],
+        $(list: [$list:ident, $list_id:literal, $list_path:literal, $plural:literal],)?
+        entry: [$get:ident, $get_id:literal, $entry_path:literal, $singular:literal],
+        changes: [$put:ident, $delete:ident],
         response: $view:ty => $to_view:expr,
         request: $body:ty,
         $(query: $query:ident: $query_type:ident => $store:expr,)?
         $(remove: $remove:expr,)?
         $(headers: $headers_description:literal,)?
     ) => {
-        #[utoipa::path(
-            get, operation_id = $list_id, path = $list_path, tag = "access", params(ListQuery),
-            summary = concat!("Lists all ", $plural, " by name."),
-            responses(
-                (status = 200, description = "One page of the list", body = List<$view>),
-                BadRequest, NodeStarting,
-            )
-        )]
-        pub async fn $list(
-            State(cluster): State<Deferred<Cluster>>,
-            ApiQuery(query): ApiQuery<ListQuery>,
-        ) -> Result<Json<List<$view>>, Problem> {
-            list_entries(&cluster, $resource.section, &query, $to_view)
-        }
+        $(
+            #[utoipa::path(
+                get, operation_id = $list_id, path = $list_path, tag = "access", params(ListQuery),
+                summary = concat!("Lists all ", $plural, " by name."),
+                responses(
+                    (status = 200, description = "One page of the list", body = List<$view>),
+                    BadRequest, NodeStarting,
+                )
+            )]
+            pub async fn $list(
+                State(cluster): State<Deferred<Cluster>>,
+                ApiQuery(query): ApiQuery<ListQuery>,
+            ) -> Result<Json<List<$view>>, Problem> {
+                list_entries(&cluster, $resource.section, &query, $to_view)
+            }
+        )?
 
         #[utoipa::path(
             get, operation_id = $get_id, path = $entry_path, tag = "access", params(("name" = String, Path, description = "The name, percent-encoded")),
@@ -140,10 +141,8 @@ macro_rules! registry_section_routes {
 
 registry_section_routes! {
     resource: USER_RESOURCE,
-    handlers: [list_users, get_user, set_user, remove_user],
-    operation_ids: ["users", "user"],
-    paths: ["/api/v1/users", "/api/v1/users/{name}"],
-    nouns: ["users", "a user"],
+    entry: [get_user, "user", "/api/v1/users/{name}", "a user"],
+    changes: [set_user, remove_user],
     response: MqttUserView => decode_user_view,
     request: SetUserRequest,
     query: query: SetUserQuery => save_user,
@@ -153,10 +152,9 @@ registry_section_routes! {
 
 registry_section_routes! {
     resource: POLICY_RESOURCE,
-    handlers: [list_policies, get_policy, set_policy, remove_policy],
-    operation_ids: ["policies", "policy"],
-    paths: ["/api/v1/policies", "/api/v1/policies/{name}"],
-    nouns: ["policies", "a policy"],
+    list: [list_policies, "policies", "/api/v1/policies", "policies"],
+    entry: [get_policy, "policy", "/api/v1/policies/{name}", "a policy"],
+    changes: [set_policy, remove_policy],
     response: Named<Policy> => decode_entry_with_name,
     request: Policy,
     headers: "The response has a `Rollcall-Warning` header for each likely mistake.",
@@ -164,40 +162,36 @@ registry_section_routes! {
 
 registry_section_routes! {
     resource: BLOCK_RULES,
-    handlers: [list_block_rules, get_block_rule, set_block_rule, remove_block_rule],
-    operation_ids: ["block_rules", "block_rule"],
-    paths: ["/api/v1/block-rules", "/api/v1/block-rules/{name}"],
-    nouns: ["block rules", "a block rule"],
+    list: [list_block_rules, "block_rules", "/api/v1/block-rules", "block rules"],
+    entry: [get_block_rule, "block_rule", "/api/v1/block-rules/{name}", "a block rule"],
+    changes: [set_block_rule, remove_block_rule],
     response: Named<BlockRule> => decode_entry_with_name,
     request: BlockRule,
 }
 
 registry_section_routes! {
     resource: CLIENT_GROUPS,
-    handlers: [list_client_groups, get_client_group, set_client_group, remove_client_group],
-    operation_ids: ["client_groups", "client_group"],
-    paths: ["/api/v1/client-groups", "/api/v1/client-groups/{name}"],
-    nouns: ["client groups", "a client group"],
+    list: [list_client_groups, "client_groups", "/api/v1/client-groups", "client groups"],
+    entry: [get_client_group, "client_group", "/api/v1/client-groups/{name}", "a client group"],
+    changes: [set_client_group, remove_client_group],
     response: Named<ClientGroup> => decode_entry_with_name,
     request: ClientGroup,
 }
 
 registry_section_routes! {
     resource: TOPIC_SPACES,
-    handlers: [list_topic_spaces, get_topic_space, set_topic_space, remove_topic_space],
-    operation_ids: ["topic_spaces", "topic_space"],
-    paths: ["/api/v1/topic-spaces", "/api/v1/topic-spaces/{name}"],
-    nouns: ["topic spaces", "a topic space"],
+    list: [list_topic_spaces, "topic_spaces", "/api/v1/topic-spaces", "topic spaces"],
+    entry: [get_topic_space, "topic_space", "/api/v1/topic-spaces/{name}", "a topic space"],
+    changes: [set_topic_space, remove_topic_space],
     response: Named<TopicSpace> => decode_entry_with_name,
     request: TopicSpace,
 }
 
 registry_section_routes! {
     resource: PERMISSION_BINDINGS,
-    handlers: [list_permission_bindings, get_permission_binding, set_permission_binding, remove_permission_binding],
-    operation_ids: ["permission_bindings", "permission_binding"],
-    paths: ["/api/v1/permission-bindings", "/api/v1/permission-bindings/{name}"],
-    nouns: ["permission bindings", "a permission binding"],
+    list: [list_permission_bindings, "permission_bindings", "/api/v1/permission-bindings", "permission bindings"],
+    entry: [get_permission_binding, "permission_binding", "/api/v1/permission-bindings/{name}", "a permission binding"],
+    changes: [set_permission_binding, remove_permission_binding],
     response: Named<PermissionBinding> => decode_entry_with_name,
     request: PermissionBinding,
 }

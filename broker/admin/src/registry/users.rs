@@ -1,6 +1,7 @@
-//! Builds, stores and removes the accounts of MQTT users.
+//! Builds, stores, lists and removes the accounts of MQTT users.
 
 pub(crate) mod import;
+pub(crate) mod list;
 
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
@@ -31,6 +32,7 @@ pub(super) fn decode_user_view(name: &str, value: &Bytes) -> Result<MqttUserView
         superuser: account.is_some_and(|account| account.superuser),
         tenant: account.and_then(|account| account.tenant.clone()),
         hash: hash::algorithm(account.map_or("", Account::password_hash)).to_owned(),
+        file: None,
     })
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rollcall_access::Account;
-use rollcall_access::{REMOVED_TENANT_USERS_SECTION, TenantUser, USERS_SECTION};
+use rollcall_access::{CONNECTED_USERS_SECTION, REMOVED_TENANT_USERS_SECTION, TenantUser, USERS_SECTION};
 use rollcall_api::users::{NO_TENANT, SetUserRequest};
 use rollcall_cluster::Cluster;
 use rollcall_schema::roster::SetRegistryEntry;
@@ -60,22 +60,28 @@ pub(crate) fn users_file_warning(access: &AccessState, name: &str) -> Option<Str
     Some(format!("the user still logs in with the password in {key}: delete the user from that file"))
 }
 
-/// Returns the write that must precede the removal of a user, if that has a tenant.
-pub(crate) fn record_of_removed_user(name: &str, account: &Bytes) -> Option<SetRegistryEntry> {
-    let value = TenantUser::of_stored(&serde_json::from_slice(account).ok()?)?.to_record();
-    Some(SetRegistryEntry {
-        section: REMOVED_TENANT_USERS_SECTION.into(),
+/// Returns the writes that must precede the removal of a user. They keep its tenant, if it has one, and forget that it has
+/// connected, because a later user of that name has not.
+pub(crate) fn writes_for_removed_user(name: &str, account: &Bytes) -> Vec<SetRegistryEntry> {
+    let write = |section: &str, value| SetRegistryEntry {
+        section: section.into(),
         name: name.into(),
         value,
         ..SetRegistryEntry::default()
-    })
+    };
+    let tenant_user = serde_json::from_slice(account).ok().and_then(|account| TenantUser::of_stored(&account));
+    let tenant_record = tenant_user.map(|user| write(REMOVED_TENANT_USERS_SECTION, user.to_record()));
+    tenant_record.into_iter().chain([write(CONNECTED_USERS_SECTION, None)]).collect()
 }
 
-/// Makes that write for a stored user.
+/// Makes those writes for a stored user.
 pub(crate) async fn record_removal_of_user(cluster: &Cluster, name: &str) -> Result<(), Problem> {
-    let account = cluster.roster().registry().get(USERS_SECTION, name).cloned();
-    if let Some(record) = account.and_then(|account| record_of_removed_user(name, &account)) {
-        cluster.registry().set_entry(record).await?;
+    let Some(account) = cluster.roster().registry().get(USERS_SECTION, name).cloned() else { return Ok(()) };
+    for write in writes_for_removed_user(name, &account) {
+        let has_effect = write.value.is_some() || cluster.roster().registry().get(&write.section, name).is_some();
+        if has_effect {
+            cluster.registry().set_entry(write).await?;
+        }
     }
     Ok(())
 }

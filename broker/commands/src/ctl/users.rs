@@ -23,7 +23,7 @@ use serde_json::json;
 use super::client::AdminClient;
 use super::error::CtlError;
 use super::input::{read_secret, read_text_file};
-use crate::terminal::{columns, format_count_were, progress_bar};
+use crate::terminal::{TextTable, columns, format_count_were, progress_bar};
 
 /// The longest password that fits into a CONNECT packet.
 const MAX_PASSWORD_BYTES: usize = 65_535;
@@ -59,7 +59,11 @@ impl UserLine {
 #[derive(Debug, Subcommand)]
 pub(super) enum UserCommand {
     /// List all users by name
-    List,
+    List {
+        /// Only users that have never connected, including those in a users file
+        #[arg(long)]
+        never_connected: bool,
+    },
     /// Show a user
     Show { username: String },
     /// Create a user, or change a user's password
@@ -137,7 +141,8 @@ impl HashFormatArgs {
 impl AdminClient<'_> {
     pub(super) fn run_users(&self, command: &UserCommand) -> Result<(), CtlError> {
         match command {
-            UserCommand::List => {
+            UserCommand::List { never_connected: true } => self.list_never_connected_users(),
+            UserCommand::List { never_connected: false } => {
                 self.print_list_with_tenants("users", &columns!(MqttUserView: username, tenant), |user| {
                     user.tenant.is_some()
                 })
@@ -157,6 +162,20 @@ impl AdminClient<'_> {
                 self.import_users(file, hash_format, (header | no_header).then_some(*header))
             }
         }
+    }
+
+    fn list_never_connected_users(&self) -> Result<(), CtlError> {
+        // An older node refuses the parameter, and so never returns all users instead.
+        let users: Vec<MqttUserView> = self.collect_items("users", "&never_connected=true")?;
+        let mut columns = Vec::from(columns!(MqttUserView: username));
+        if users.iter().any(|user| user.tenant.is_some()) {
+            columns.extend(columns!(MqttUserView: tenant));
+        }
+        if users.iter().any(|user| user.file.is_some()) {
+            columns.extend(columns!(MqttUserView: file));
+        }
+        self.print_table_or_hint(&TextTable::from_items(&users, &columns), "no user is left that has never connected");
+        Ok(())
     }
 
     /// Imports a file. It is validated completely before the first user is sent.

@@ -26,6 +26,8 @@ pub(super) struct PendingConnect {
     pub is_claiming: bool,
     /// Set once the client is admitted.
     pub name_proof: NameProof,
+    /// Whether the admitted client's username was taken on trust.
+    pub is_name_only_trusted: bool,
 }
 
 impl PendingConnect {
@@ -40,6 +42,7 @@ impl PendingConnect {
             has_stream_ended: false,
             is_claiming: false,
             name_proof: NameProof::default(),
+            is_name_only_trusted: false,
         }
     }
 

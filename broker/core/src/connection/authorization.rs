@@ -89,6 +89,10 @@ impl TenantLogin {
         Ok(TenantLogin { tenant: access.tenant_of(claimed, &login)?, login })
     }
 
+    pub(super) fn is_name_only_trusted(&self) -> bool {
+        self.login.is_name_only_trusted()
+    }
+
     /// Returns whether [`Self::enable_tenants`] must precede the admission.
     pub(super) fn is_first_of_tenants(&self, cluster: &Cluster) -> bool {
         self.tenant.is_some() && cluster.replica().tenant_mode() != TenantMode::On

@@ -221,6 +221,7 @@ impl Connection {
             return self.client.requests.push(enabling);
         }
         let claimed_client_id = self.client.session.client_id().clone();
+        let is_name_only_trusted = login.is_name_only_trusted();
         let admitted = self.client.authorization.admit(
             login,
             &mut request,
@@ -237,6 +238,7 @@ impl Connection {
         };
         if let Some(pending) = self.pending_connect_mut() {
             pending.name_proof = name_proof;
+            pending.is_name_only_trusted = is_name_only_trusted;
         }
         if self.client.authorization.has_external_authorizer() {
             self.authorize_will_externally(request);
@@ -352,6 +354,7 @@ impl Connection {
                 if session_present {
                     drop_inherited_live_messages(&self.client);
                 }
+                self.record_login();
                 self.finish_device_connect();
                 self.process_mailbox();
                 let meters = &self.client.listener.meters;
@@ -391,6 +394,14 @@ impl Connection {
         }
         if self.client.session.is_online() {
             self.connect_state = None;
+        }
+    }
+
+    /// Records that the client's user has connected, if the client has proved to be one.
+    fn record_login(&self) {
+        let is_checked = self.pending_connect().is_some_and(|pending| !pending.is_name_only_trusted);
+        if is_checked && let Some(username) = self.client.authorization.proven_username(&self.client.session) {
+            self.client.listener.access.directory.record_login(&username);
         }
     }
 

@@ -131,6 +131,8 @@ pub const LIVE_RECEIPTS: u32 = RECOVERY_GENERATIONS;
 pub const EXPIRY_AFTER_CRASH: u32 = RECOVERY_GENERATIONS;
 /// The feature level from which the event of a refused claim names the limit that was reached.
 pub const NAMED_LIMITS: u32 = RECOVERY_GENERATIONS;
+/// The feature level from which every node records the first login of each user.
+pub const FIRST_LOGINS: u32 = RECOVERY_GENERATIONS;
 /// The feature level from which a presence group can limit the publish rate of its members.
 pub const GROUP_PUBLISH_RATES: u32 = RECOVERY_GENERATIONS;
 /// The feature level from which a shard stores delayed messages.
