@@ -9,6 +9,7 @@ mod auth;
 mod cluster;
 mod condition;
 mod deferred;
+mod delayed;
 mod document;
 mod emqx;
 #[cfg(test)]
@@ -234,6 +235,8 @@ fn session_and_message_routes() -> ApiRoutes {
         .route(Operator, routes!(publish::publish_mqtt_message).layer(DefaultBodyLimit::max(publish::MAX_BODY_BYTES)))
         .route(Operator, routes!(message_stream::stream_messages))
         .route(Operator, routes!(retained::list_retained, retained::clear_retained))
+        .route(Operator, routes!(delayed::list_delayed_messages, delayed::cancel_delayed_messages))
+        .route(Operator, routes!(delayed::cancel_delayed_message))
         .route(
             Admin,
             routes!(import::import_data_from_other_broker).layer(DefaultBodyLimit::max(import::MAX_BODY_BYTES)),

@@ -105,7 +105,7 @@ pub(crate) async fn set_tenant(
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct RemoveTenantQuery {
-    /// Also delete its users, policies, block rules, declared groups, sessions, retained messages and presence history.
+    /// Also delete its users, policies, block rules, declared groups, sessions, retained and delayed messages, and presence history.
     #[serde(default)]
     purge: bool,
 }

@@ -197,6 +197,9 @@ async fn invalid_queries_return_problems() {
         "/api/v1/access/check?clientid=a&action=pub",
         "/api/v1/access/check?clientid=a&action=pub&topic=a/%23",
         "/api/v1/retained?filter=a%23",
+        "/api/v1/delayed?filter=a%23",
+        "/api/v1/delayed?cursor=nonsense",
+        "/api/v1/users?never_connected=perhaps",
     ] {
         node.get(path).await.assert_problem(StatusCode::BAD_REQUEST);
     }
@@ -336,6 +339,9 @@ fn operational_routes_need_operator_and_access_changes_need_admin() {
         (Method::POST, "publish", Some(Operator)),
         (Method::GET, "retained", Some(Operator)),
         (Method::HEAD, "retained", Some(Operator)),
+        (Method::GET, "delayed", Some(Operator)),
+        (Method::DELETE, "delayed", Some(Operator)),
+        (Method::DELETE, "delayed/{id}", Some(Operator)),
         (Method::GET, "top/topics", Some(Operator)),
         (Method::POST, "sessions", Some(Admin)),
         (Method::DELETE, "nodes/{name}", Some(Admin)),

@@ -11,6 +11,7 @@ pub mod access;
 pub mod audit;
 pub mod certificates;
 pub mod cluster;
+pub mod delayed;
 pub mod devices;
 pub mod document;
 pub mod enums;

@@ -71,6 +71,7 @@ pub struct TenantRemoval {
     pub entries: usize,
     pub sessions: usize,
     pub retained_messages: usize,
+    pub delayed_messages: u64,
     /// Clients whose presence history was erased.
     pub histories: usize,
     /// Whether the request ran out of time. Repeat it.

@@ -7,6 +7,7 @@ mod bridges;
 mod certificates;
 mod choices;
 mod client;
+mod delayed;
 mod devices;
 mod diagnostics;
 mod document;
@@ -156,6 +157,8 @@ enum CtlCommand {
         #[command(subcommand)]
         command: retained::RetainedCommand,
     },
+    /// List or cancel messages that wait for their delay
+    Delayed(delayed::DelayedArgs),
     /// Manage the groups of shared subscriptions and their queues
     SharedGroups {
         #[command(subcommand)]
@@ -355,6 +358,7 @@ impl AdminClient<'_> {
             CtlCommand::Publish(publication) => node.publish(publication),
             CtlCommand::Messages(args) => node.stream_messages(args),
             CtlCommand::Retained { command } => node.run_retained(command),
+            CtlCommand::Delayed(args) => node.run_delayed(args),
             CtlCommand::SharedGroups { command } => node.run_shared_groups(command.as_ref()),
             CtlCommand::Receipts { command } => node.run_receipts(command.as_ref()),
             CtlCommand::Users { command } => node.run_users(command),

@@ -46,6 +46,7 @@ mod connection_limits;
 mod credentials;
 mod damage;
 mod delayed;
+mod delayed_api;
 mod demo;
 mod denials;
 mod devices;

@@ -176,6 +176,7 @@ async fn assert_responds_as_documented(cluster: &TestCluster, method: &str, path
     let concrete = concrete.replace("{version}", "1").replace("node-0/{change}", "node-0/pause");
     let concrete =
         concrete.replace("changes/{change}", "changes/7").replace("/retained", "/retained?filter=documented");
+    let concrete = if path.ends_with("/delayed") { format!("{concrete}?filter=documented") } else { concrete };
     let concrete = concrete.replace("v1/messages", "v1/messages?filter=documented");
     let concrete = concrete.replace("/packets", "/packets?seconds=1");
     let concrete = concrete.replace("access/check", "access/check?clientid=documented&action=connect");

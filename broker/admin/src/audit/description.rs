@@ -27,7 +27,7 @@ const COLLECTION_NOUNS: [(&str, &str); 15] = [
 
 /// The method, route and description of requests that do not follow the generic save/remove pattern. `{}` stands for a
 /// name in the path.
-const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 38] = [
+const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 40] = [
     ("GET", "backup", "take a backup"),
     ("POST", "signin", "sign in with a token"),
     ("DELETE", "signin", "sign out"),
@@ -44,6 +44,8 @@ const ROUTE_DESCRIPTION_TEMPLATES: [(&str, &str, &str); 38] = [
     ("POST", "users", "import users"),
     ("POST", "rrpc", "send a request to a device"),
     ("DELETE", "retained", "clear retained messages"),
+    ("DELETE", "delayed", "cancel delayed messages"),
+    ("DELETE", "delayed/{}", "cancel the delayed message {}"),
     ("DELETE", "sessions/{}", "disconnect {}"),
     ("DELETE", "sessions/{}/messages/{}", "cancel a message for {}: {}"),
     ("PUT", "receipts", "change the topics that have receipts"),
@@ -150,6 +152,7 @@ mod tests {
             ("PUT", "products/a/devices/b", "save the device a/b"),
             ("DELETE", "sessions/a?purge=true", "end the session of a"),
             ("DELETE", "sessions/a?%70urge=%74rue", "end the session of a"),
+            ("DELETE", "delayed?filter=secret", "cancel delayed messages"),
             ("PUT", "limits", "change the limits on connections"),
             ("POST", "something/new", "POST /api/v1/something/new"),
         ] {

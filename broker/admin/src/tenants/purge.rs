@@ -8,7 +8,7 @@ use futures_util::future::try_join_all;
 use rollcall_access::registry::parse_value;
 use rollcall_access::{BLOCK_RULES_SECTION, POLICIES_SECTION, USERS_SECTION};
 use rollcall_api::tenants::TenantRemoval;
-use rollcall_cluster::Cluster;
+use rollcall_cluster::{Cluster, DelayedSelection};
 use rollcall_core::router::Router;
 use rollcall_proto::tenant::Tenant;
 use rollcall_state::roster::SessionFilter;
@@ -18,6 +18,7 @@ use rollcall_util::blocking::spawn_blocking;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use crate::delayed::cancel_page;
 use crate::presence::PresenceQueries;
 use crate::presence::retire::retire_clients_of;
 use crate::problem::Problem;
@@ -29,7 +30,7 @@ use crate::retained::clear_matching;
 const REQUEST_TIME_BUDGET: Duration = Duration::from_secs(10);
 /// How many entries, sessions or histories are deleted concurrently.
 const STEP_SIZE: usize = 500;
-const WILL_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct TenantPurge<'a> {
     pub cluster: &'a Cluster,
@@ -63,7 +64,7 @@ impl TenantPurge<'_> {
         }
         // The wills of those sessions may still retain a message.
         while self.has_pending_wills() {
-            sleep(WILL_POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             if Instant::now() > deadline {
                 return Ok(false);
             }
@@ -80,6 +81,10 @@ impl TenantPurge<'_> {
                 }
             }
         }
+        // A delayed message may be retained when it is due, so these go before the retained ones.
+        if !self.cancel_delayed_messages(deadline, removal).await? {
+            return Ok(false);
+        }
         let retained = clear_matching(self.cluster, self.router, &self.tenant.full_name("#")).await?;
         removal.retained_messages = retained.cleared;
         while !retained.more && Instant::now() < deadline {
@@ -89,6 +94,28 @@ impl TenantPurge<'_> {
             }
         }
         Ok(false)
+    }
+
+    /// Returns whether no delayed message is left, not even one that is being published.
+    async fn cancel_delayed_messages(&self, deadline: Instant, removal: &mut TenantRemoval) -> Result<bool, Problem> {
+        let selection = DelayedSelection::Tenant(self.tenant.clone());
+        let mut after = None;
+        loop {
+            let page = cancel_page(self.cluster, &selection, after).await?;
+            removal.delayed_messages += page.cancelled;
+            if page.has_missed {
+                sleep(POLL_INTERVAL).await;
+            } else if page.next.is_some() {
+                after = page.next;
+            } else {
+                return Ok(true);
+            }
+            // The next request scans from the start, so one that stopped among other tenants' messages would never finish.
+            let has_found_any = page.has_missed || removal.delayed_messages > 0;
+            if has_found_any && Instant::now() > deadline {
+                return Ok(false);
+            }
+        }
     }
 
     fn has_sessions(&self) -> bool {

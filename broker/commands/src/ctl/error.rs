@@ -27,6 +27,8 @@ pub enum CtlError {
     ReceiptsOff,
     #[error("no receipt has come in time: the subscriber may be offline; see `rollcall ctl subscriptions --topic`")]
     NoReceipt,
+    #[error("not waiting, or already being published: {0}")]
+    DelayedNotWaiting(String),
     #[error("--watch only works with commands that change nothing")]
     WatchNotReadOnly,
     #[error(

@@ -8,7 +8,7 @@ use clap::builder::StyledStr;
 const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Monitor", &["status", "top", "health", "activity", "events", "reasons", "metrics"]),
     ("Clients", &["sessions", "session", "presence", "subscriptions", "problems", "kick", "packets"]),
-    ("Messages", &["publish", "messages", "retained", "receipts", "shared-groups"]),
+    ("Messages", &["publish", "messages", "retained", "delayed", "receipts", "shared-groups"]),
     ("Access", &["access", "tenants", "users", "policies", "block-rules", "clients", "certs", "authorities"]),
     ("Integrations", &["sinks", "bridges", "products", "devices", "ota", "openapi"]),
     ("Files", &["export", "diff", "apply"]),

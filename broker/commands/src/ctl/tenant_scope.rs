@@ -41,6 +41,7 @@ pub(super) fn check_command(command: &CtlCommand, tenant: &str) -> Result<(), Ct
                 | CtlCommand::Publish(_)
                 | CtlCommand::Messages(_)
                 | CtlCommand::Retained { .. }
+                | CtlCommand::Delayed(_)
                 | CtlCommand::SharedGroups { .. }
                 | CtlCommand::Users { .. }
                 | CtlCommand::Access { .. }

@@ -42,7 +42,7 @@ pub(super) enum TenantCommand {
     /// Remove a tenant's quotas
     Remove {
         name: String,
-        /// Also delete its users, policies, block rules, declared groups, sessions, retained messages and presence history
+        /// Also delete its users, policies, block rules, declared groups, sessions, retained and delayed messages, and presence history
         #[arg(long)]
         purge: bool,
     },
@@ -154,6 +154,7 @@ impl AdminClient<'_> {
                 entries: total.entries + step.entries,
                 sessions: total.sessions + step.sessions,
                 retained_messages: total.retained_messages + step.retained_messages,
+                delayed_messages: total.delayed_messages + step.delayed_messages,
                 histories: total.histories + step.histories,
                 more: step.more,
             };
@@ -161,8 +162,12 @@ impl AdminClient<'_> {
         self.print_json_or(&json!(total), || {
             let sessions = format_count(total.sessions as u64, "session");
             let retained = format_count(total.retained_messages as u64, "retained message");
+            let delayed = match total.delayed_messages {
+                0 => String::new(),
+                count => format!(" {},", format_count(count, "delayed message")),
+            };
             println!(
-                "{name} was removed, with {sessions}, {retained}, and its users, rules and groups ({})",
+                "{name} was removed, with {sessions}, {retained},{delayed} and its users, rules and groups ({})",
                 total.entries
             );
         });
