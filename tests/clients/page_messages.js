@@ -1,5 +1,5 @@
-// A developer subscribes, browses the topic tree, republishes with properties, and deletes retained messages. Then it uses the page
-// under load: two bounded bursts, or 1,000 messages per second.
+// A developer subscribes, browses the topic tree, republishes with properties, deletes retained messages and cancels delayed ones.
+// It also uses the page under load: two bounded bursts, or 1,000 messages per second.
 // Usage: page_messages.js PROFILE_DIR HTTP_URL MQTT_URL bursts|sustained
 import assert from 'node:assert/strict'
 import { Buffer } from 'node:buffer'
@@ -186,6 +186,20 @@ const deleteRetained = async () => {
   await see('that none is left', page.getByText('No matching messages'))
 }
 
+const cancelDelayed = async (device) => {
+  for (const name of ['plant/7/set', 'plant/8/set', 'office/light'])
+    await device.publishAsync(`$delayed/3600/${name}`, 'off', { qos: 1 })
+  await openView('Delayed')
+  await see('the total of delayed messages', page.getByText('3 messages in the cluster'))
+  await searchBox('Topic filter').fill('plant/#')
+  await button('Cancel all').waitFor()
+  await audit('delayed messages')
+  await confirm('Cancel', row('plant/7/set'))
+  await row('plant/7/set').waitFor({ state: 'detached' })
+  await confirm('Cancel all')
+  await see('that only the other delayed message is left', page.getByText('1 message in the cluster'))
+}
+
 await run(async () => {
   const device = await mqtt.connectAsync(broker, { clientId: 'pump-7', protocolVersion: 5 })
   await device.publishAsync('plant/7/mode', 'auto', { qos: 1, retain: true })
@@ -197,5 +211,6 @@ await run(async () => {
   await replaceSubscription()
   await useUnderLoad(device)
   await deleteRetained()
+  await cancelDelayed(device)
   await device.endAsync()
 })

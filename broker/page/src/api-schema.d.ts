@@ -1158,6 +1158,67 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/delayed": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: {
+            parameters: {
+                query?: {
+                    filter?: string;
+                    limit?: number;
+                    cursor?: string;
+                };
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description One page of the list */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["DelayedMessageList"];
+                    };
+                };
+            };
+        };
+        put?: never;
+        post?: never;
+        delete: {
+            parameters: {
+                query: {
+                    filter: string;
+                    cursor?: string;
+                };
+                header?: never;
+                path?: never;
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description The messages were cancelled */
+                200: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content: {
+                        "application/json": components["schemas"]["CancelDelayedResponse"];
+                    };
+                };
+            };
+        };
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/device-certificates": {
         parameters: {
             query?: never;
@@ -5557,6 +5618,34 @@ export interface components {
             cleared: number;
             /** @description Whether matching messages may remain. One request clears messages for up to 10 seconds. */
             more: boolean;
+        };
+        CancelDelayedResponse: {
+            cancelled: number;
+            next?: string | null;
+        };
+        DelayedMessageList: {
+            items: components["schemas"]["DelayedMessageView"][];
+            next?: string | null;
+            total_bytes: number;
+            total_messages: number;
+        };
+        DelayedMessageView: {
+            delay: number;
+            due_at: number;
+            expiry?: number | null;
+            id: string;
+            retain: boolean;
+            /** @description The client that published the message. Null if it was published over HTTP. */
+            clientid?: string | null;
+            encoding: components["schemas"]["Encoding"];
+            /** @description The payload: as text if it is valid UTF-8, otherwise as Base64. */
+            payload: string;
+            properties?: null | components["schemas"]["Properties"];
+            /** Format: int32 */
+            qos: number;
+            /** @description The size of the whole payload, in bytes. */
+            size: number;
+            topic: string;
         };
         /**
          * @description Whether a TLS listener requests or requires client certificates.

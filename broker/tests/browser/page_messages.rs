@@ -12,7 +12,7 @@ const CLICK_DEADLINE: Duration = Duration::from_millis(200);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn page_streams_and_publishes_messages() {
-    let cluster = PROFILE.start(2).await;
+    let cluster = PROFILE.start_with(2, &["listeners.tcp.delayed_publishing=true"]).await;
     let mqtt_url = format!("mqtt://{}", cluster.nodes[1].mqtt());
     let load = PROFILE.size("bursts", "sustained");
     let script = BrowserScript::start("page_messages.js", &cluster, &[cluster.nodes[0].api().base(), &mqtt_url, load]);

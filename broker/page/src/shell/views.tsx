@@ -18,6 +18,7 @@ import {
   Server,
   ShieldCheck,
   Split,
+  Timer,
   Wifi,
 } from 'lucide-preact'
 import type { ComponentChildren } from 'preact'
@@ -32,6 +33,7 @@ import { NodeView } from '../views/cluster/node'
 import { NodeListView } from '../views/cluster/nodes'
 import { CampaignsView } from '../views/devices/campaigns'
 import { ProductsView } from '../views/devices/products'
+import { DelayedView } from '../views/messages/delayed'
 import { LiveMessagesView } from '../views/messages/live'
 import { RetainedView } from '../views/messages/retained'
 import { EventsView } from '../views/monitor/events'
@@ -166,6 +168,14 @@ export const VIEW_GROUPS: { title: string; views: View[] }[] = [
         tenantScope: () => ({ noun: 'retained messages', ...TOPIC_NOTES }),
         role: 'operator',
         render: ({ parameters, visit }) => <RetainedView key={visit} parameters={parameters} />,
+      },
+      {
+        path: 'delayed',
+        title: 'Delayed',
+        icon: Timer,
+        tenantScope: () => ({ noun: 'delayed messages', ...TOPIC_NOTES }),
+        role: 'operator',
+        render: ({ parameters, visit }) => <DelayedView key={visit} parameters={parameters} />,
       },
       {
         path: 'shared-groups',

@@ -129,8 +129,8 @@ const TenantActions = ({ tenant, onEdit, onDone }: { tenant: Tenant; onEdit: () 
         onDone={onDone}
       >
         Disconnects its clients, and permanently deletes its quotas, users, policies, block rules, declared groups,
-        sessions, retained messages and presence history. If its logins come from a listener, a database or an HTTP
-        server, close those first. If the purge is interrupted, repeat it.
+        sessions, retained and delayed messages, and presence history. If its logins come from a listener, a database or
+        an HTTP server, close those first. If the purge is interrupted, repeat it.
       </ConfirmButton>
     )}
   </div>
@@ -149,8 +149,8 @@ export const TenantsView = () => {
   }
   const empty = (
     <EmptyState icon={Building2} title={pagination.cursor ? 'No more tenants' : 'No tenants yet'}>
-      Give a <a href="#/access/users">user</a> a tenant, and its clients get their own topics and client IDs. A tenant is
-      listed once it has quotas, a session or a stored message. {FIRST_TENANT_WARNING}
+      Give a <a href="#/access/users">user</a> a tenant, and its clients get their own topics and client IDs. A tenant
+      is listed once it has quotas, a session or a stored message. {FIRST_TENANT_WARNING}
     </EmptyState>
   )
   return (
