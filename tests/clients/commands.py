@@ -80,8 +80,18 @@ def publish_readings():
     wait_for("top/clients?by=queued", lambda response: not response["items"])
 
 
+def publish_delayed():
+    """Publishes two delayed messages, and notes their ids by those that the document has instead."""
+    for seconds, topic in ((3600, "plant/7/set"), (7200, "plant/8/set")):
+        CLIENTS["valve-1"].publish(f"$delayed/{seconds}/{topic}", "off", qos=1).wait_for_publish(10)
+    with urllib.request.urlopen(f"http://127.0.0.1:{CLUSTER['http'][0]}/api/v1/delayed") as response:
+        first, second = json.load(response)["items"]
+    DELAYED_IDS.update({"19b2c3d4e5f-1": first["id"], "19b2c743cdf-2": second["id"]})
+
+
 CLIENTS = {}
 CODE = {}
+DELAYED_IDS = {}
 
 SECTIONS = [
     ("Cluster", [
@@ -98,6 +108,9 @@ SECTIONS = [
     ]),
     ("Top clients and topics", [
         ctl("top", before=publish_readings), ctl("top clients --by messages_out"), ctl("top topics --by bytes"),
+    ]),
+    ("Delayed messages", [
+        ctl("delayed", before=publish_delayed), ctl("delayed list 'plant/8/#'"), ctl("delayed cancel 19b2c3d4e5f-1"), ctl("delayed cancel --filter 'plant/#'"),
     ]),
     ("Clients and events", [
         ctl("sessions"), ctl("sessions --search pump --online"), ctl("session pump-7"), ctl("session pump-0", code=1),
@@ -223,6 +236,8 @@ def names():
     ports += [(port, f"{18080 + node}") for node, port in enumerate(CLUSTER["http"])]
     ports += [(port, f"{17400 + node}") for node, port in enumerate(CLUSTER["rpc"])]
     return [(rf"127\.0\.0\.1:{port}\b", f"127.0.0.1:{told}") for port, told in ports] + [
+        *((rf"\b{actual}\b", documented) for documented, actual in DELAYED_IDS.items()),
+        (r"(?<=the cluster holds 2 \()\d+", "96"),
         (r"127\.0\.0\.1:(?!1883[0-2]|1808[0-2]|1740[0-2])\d{5}\b", "127.0.0.1:50000"),
         (r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d", "2026-12-17 12:00:00"),
         (r"(?<=: )[0-9a-f]{64}\b|(?<=  )[0-9a-f]{64}\b", "3f7a…"),
@@ -275,6 +290,7 @@ def run(step, url):
         step.before()
     environment = {**os.environ, "ROLLCALL_URL": url, "TERM": "xterm", "TZ": "UTC"}
     words = shlex.split(step.line.replace("$ROLLCALL_URL", url))
+    words = [DELAYED_IDS.get(word, word) for word in words]
     terminal = Terminal([PROGRAM, *words[1:]], FOLDER, environment)
     for keys in step.typed:
         seen = terminal.text()

@@ -130,7 +130,8 @@ async fn assert_events_match_schema(cluster: &TestCluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn command_output_matches_docs_and_every_route_has_a_command() {
-    let cluster = TestCluster::start_with(3, &["device_http.url=https://firmware.example.org"]).await;
+    let settings = ["device_http.url=https://firmware.example.org", "listeners.tcp.delayed_publishing=true"];
+    let cluster = TestCluster::start_with(3, &settings).await;
     let dir: PathBuf = cluster.scratch_path("terminal");
     std::fs::create_dir(&dir).expect("failed to create directory");
     let ports =
