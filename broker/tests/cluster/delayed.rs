@@ -11,7 +11,7 @@ use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publi
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use crate::PROFILE;
 
@@ -86,8 +86,12 @@ async fn retain_and_expiry_take_effect_when_the_message_is_due() {
     assert_eq!((properties.message_expiry, properties.content_type.as_deref()), (Some(4), Some("text")));
     let retained = subscriber(&cluster, 0, &ClientOptions::v5("late"), "state").await.next_message(HANG_TIMEOUT).await;
     assert!(retained.retain && retained.payload == "new");
-    sleep_until(sent_at + Duration::from_secs(12)).await;
-    assert_eq!(cluster.nodes[0].api().get("retained").await.unwrap()["items"], json!([]));
+    until("the retained message expires", HANG_TIMEOUT, || async {
+        let page = cluster.nodes[0].api().get("retained").await?;
+        if page["items"] == json!([]) { Ok(()) } else { Err(page.to_string()) }
+    })
+    .await;
+    assert!(sent_at.elapsed() >= Duration::from_secs(10));
 }
 
 #[apply(simulated!)]

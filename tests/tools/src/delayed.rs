@@ -160,7 +160,8 @@ async fn measure_burst(cluster: &TestCluster, backend: &mut RawClient, options: 
 
 /// Measures the latency of live QoS 1 messages from the first node to the last, until `work` has ended.
 async fn probe_during(cluster: &TestCluster, work: impl Future<Output = ()>) -> Latencies {
-    let (from, to) = (cluster.nodes[0].mqtt(), last_node(cluster));
+    let from = cluster.nodes[0].mqtt();
+    let to = last_node(cluster);
     let (stop, stopped) = oneshot::channel();
     // On a thread of its own, the probe does not wait for the client that reads the burst.
     let probing = std::thread::spawn(move || probe(from, to, stopped));
