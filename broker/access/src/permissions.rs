@@ -115,9 +115,14 @@ impl ClientPermissions {
 
     /// Returns whether publishing the message is denied, whatever the values of the unresolved variables are.
     pub(super) fn denies_for_any_attributes(&self, message: &Message) -> bool {
-        let deciding = self.policies.iter().find(|policy| match policy.unresolved_resource {
-            Some(_) => policy.publish && policy.effect == PolicyEffect::Allow,
-            None => policy.matches_publish(self.own_topic(&message.topic), message.qos, message.retain),
+        let topic = self.own_topic(&message.topic);
+        let deciding = self.policies.iter().find(|policy| {
+            let matches = policy.matches_publish(topic, message.qos, message.retain);
+            match policy.effect {
+                PolicyEffect::Allow => matches || (policy.publish && policy.could_match_unresolved(topic)),
+                // Its unresolved resources were widened, and may deny more than they did with their values.
+                PolicyEffect::Deny => matches && !policy.could_match_unresolved(topic),
+            }
         });
         deciding.map_or(!self.allows_by_default, |policy| policy.effect == PolicyEffect::Deny)
     }
@@ -154,7 +159,7 @@ impl ClientPermissions {
 
     /// Returns a resource with a variable that has no usable value for this client.
     pub(super) fn unresolved_resource(&self) -> Option<&str> {
-        self.policies.iter().find_map(|policy| policy.unresolved_resource.as_deref())
+        self.policies.iter().find_map(|policy| policy.unresolved_resources.last().map(String::as_str))
     }
 
     pub fn may_receive_all(&self) -> bool {

@@ -27,8 +27,8 @@ pub struct ResolvedPolicy {
     /// Whether a resource is written with `$tenant/`. The value of a variable does not count.
     pub names_tenants: bool,
     resources: Vec<String>,
-    /// A resource with a variable that has no usable value for this client, if there is one.
-    pub unresolved_resource: Option<String>,
+    /// The resources with a variable that has no usable value for this client.
+    pub unresolved_resources: Vec<String>,
     qos: Vec<u8>,
     retain: Option<bool>,
 }
@@ -82,6 +82,12 @@ impl ResolvedPolicy {
 
     pub fn matches_publish(&self, topic: &str, qos: QoS, retain: bool) -> bool {
         self.publish && self.matches_message(topic, qos, retain)
+    }
+
+    /// Returns whether a resource would match the topic if its unresolved variables had suitable values.
+    pub fn could_match_unresolved(&self, topic: &str) -> bool {
+        let mut resources = self.unresolved_resources.iter().map(|resource| resource.replace(ESCAPED_DOLLAR, "$"));
+        resources.any(|resource| topic::matches(&with_wildcards_for_variables(&resource), topic))
     }
 
     pub fn matches_receive(&self, topic: &str, qos: QoS, retain: bool) -> bool {
@@ -201,7 +207,7 @@ impl Policy {
         let matches_all_topics = self.resources.is_empty();
         let mut matching = self.matching;
         let mut resources = Vec::with_capacity(self.resources.len());
-        let mut unresolved_resource = None;
+        let mut unresolved_resources = Vec::new();
         for resource in &self.resources {
             let combinations = list_combinations(resource, principal.attributes);
             if combinations.is_none() && self.effect == PolicyEffect::Deny {
@@ -219,7 +225,8 @@ impl Policy {
                 {
                     Some(expanded) => resources.push(expanded),
                     None => {
-                        unresolved_resource = Some(resource.clone());
+                        unresolved_resources.push(resource.clone());
+                        unresolved_resources.dedup();
                         if self.effect == PolicyEffect::Deny {
                             resources.extend(widen_denied_resource(resource, value));
                         }
@@ -237,7 +244,7 @@ impl Policy {
             matches_all_topics,
             names_tenants: self.resources.iter().any(|resource| names_tenants(resource)),
             resources,
-            unresolved_resource,
+            unresolved_resources,
             qos: self.qos.clone(),
             retain: self.retain,
         }
@@ -256,8 +263,11 @@ fn starts_with_literal_dollar(resource: &str) -> bool {
 /// Returns the filters to deny when a variable has no usable value: `+` in place of each level with a variable, and
 /// also the value itself if it spans several levels.
 fn widen_denied_resource<'a>(resource: &str, value: impl Fn(&str) -> Option<&'a str>) -> impl Iterator<Item = String> {
-    let any =
-        resource.split('/').map(|level| if level.contains("${") { "+" } else { level }).collect::<Vec<_>>().join("/");
     let itself = expand_variables(resource, |name| value(name).filter(|text| !text.contains(['+', '#'])));
-    itself.into_iter().chain([any])
+    itself.into_iter().chain([with_wildcards_for_variables(resource)])
+}
+
+/// Replaces each level that has a variable by `+`.
+fn with_wildcards_for_variables(resource: &str) -> String {
+    resource.split('/').map(|level| if level.contains("${") { "+" } else { level }).collect::<Vec<_>>().join("/")
 }
