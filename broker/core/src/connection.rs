@@ -44,6 +44,7 @@ mod memory;
 mod publish;
 mod publish_queue;
 mod publisher;
+mod queue_filters;
 pub mod reader;
 mod reauthorization;
 pub mod recorder;

@@ -47,3 +47,20 @@ async fn prefix_is_an_ordinary_filter_by_default_and_health_names_the_setting_un
     assert_eq!(worker.next_message(HANG_TIMEOUT).await.payload, "job");
     wait_for_warnings(&cluster.nodes[2].api(), "prefix_off", &[]).await;
 }
+
+#[apply(simulated!)]
+async fn session_from_before_the_setting_is_reported_until_its_client_subscribes_again() {
+    let cluster = PROFILE
+        .start_customized(2, &[], |node| {
+            if node.name.ends_with('1') {
+                node.settings.push("listeners.tcp.queue_subscriptions=true".into());
+            }
+        })
+        .await;
+    let options = ClientOptions::v5("worker").persistent();
+    subscriber(&cluster, 0, &options, "$queue/jobs").await.disconnect().await;
+    let mut worker = RawClient::connect(cluster.nodes[1].mqtt(), &options).await;
+    wait_for_warnings(&cluster.nodes[1].api(), "prefix_off", &["on node-0, node-1"]).await;
+    worker.subscribe("$queue/jobs", QoS::AtLeastOnce).await;
+    wait_for_warnings(&cluster.nodes[1].api(), "prefix_off", &[]).await;
+}

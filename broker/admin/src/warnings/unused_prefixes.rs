@@ -29,7 +29,7 @@ pub(super) async fn unused_prefix_warnings(
         let (filter, listener) = describe(&used);
         let text = format!(
             "the subscription {filter} gets nothing, because that is an ordinary filter and nobody publishes there. To make it \
-             a shared subscription, set listeners.{listener}.queue_subscriptions = true"
+             a shared subscription, set listeners.{listener}.queue_subscriptions = true, and let the client subscribe again"
         );
         warning_about(used, text)
     });

@@ -37,6 +37,7 @@ use super::deliver::InboxWait;
 use super::denial::record_denial;
 use super::inbox::InboxCursor;
 use super::inherited::{drop_inherited_live_messages, inherited_subscriptions};
+use super::queue_filters::record_inherited_queue_filters;
 use super::reauthorization::{confirm_authorization, reauthorize};
 use super::requests::{ConnectionResponse, PendingRequests, ResponseFuture};
 use super::subscribe::resume_events;
@@ -353,6 +354,7 @@ impl Connection {
                 confirm_authorization(&mut self.client, &mut self.deliveries);
                 if session_present {
                     drop_inherited_live_messages(&self.client);
+                    record_inherited_queue_filters(&self.client);
                 }
                 self.record_login();
                 self.finish_device_connect();

@@ -26,6 +26,7 @@ use super::deliver::{DeliveryState, InboxWait};
 use super::denial::record_denial;
 use super::events::{EVENT_QOS, EventCursor};
 use super::group_delivery::has_group_queue;
+use super::queue_filters::remove_ordinary_queue_filter;
 use super::reauthorization::reauthorize;
 use super::requests::{CommittedSubscribe, ConnectionResponse, PendingSubscribe};
 use super::retained::{NewSubscription, plan_retained_scans, shards_to_scan};
@@ -74,8 +75,9 @@ impl DeliveryState {
         retained_scans.into_iter().for_each(|scan| self.retained.push(scan));
         client.listener.meters.subscribe_seconds.record(started_at.elapsed());
         let SubscribeRequest { packet_id, filters, subscription_id, .. } = request;
-        let prefixes = &client.listener.monitoring.accounting.unused_prefixes;
         for (filter, _) in &filters {
+            remove_ordinary_queue_filter(client, filter);
+            let prefixes = &client.listener.monitoring.accounting.unused_prefixes;
             prefixes.record_subscription(&client.listener.access.listener, client.session.client_id(), filter);
         }
         // Also after an error, because the subscriptions may have been applied anyway.
@@ -253,6 +255,7 @@ fn allowed_filters(client: &ClientState, filters: &[(ByteString, SubscribeOption
 
 pub(super) fn handle_unsubscribe(client: &mut ClientState, request: UnsubscribeRequest) {
     let UnsubscribeRequest { packet_id, filters } = request;
+    filters.iter().for_each(|filter| remove_ordinary_queue_filter(client, filter));
     let names: Vec<String> = filters.iter().map(ToString::to_string).collect();
     let cluster = client.listener.cluster.clone();
     let client_id = client.session.client_id().clone();
