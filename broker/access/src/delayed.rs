@@ -40,6 +40,7 @@ impl ListenerAccessControl {
             },
             listener: principal.listener.to_owned(),
             is_registered: principal.client.is_some(),
+            has_attributes: principal.attributes.iter().any(|attributes| !attributes.is_empty()),
             is_device: role != DeviceRole::None,
             is_allowed_without_policy: (!principal.is_superuser).then(is_allowed_without_policy),
         };
@@ -80,8 +81,13 @@ impl AccessDirectory {
         message: &Message,
     ) -> bool {
         let Some(allows_by_default) = publisher.is_allowed_without_policy else { return false };
-        rules.permissions(principal, allows_by_default).denies_for_any_attributes(message)
-            && !(principal.is_proven && self.is_superuser(principal.listener, principal.username))
+        let permissions = rules.permissions(principal, allows_by_default);
+        let is_denied = if publisher.has_attributes {
+            permissions.denies_for_any_attributes(message)
+        } else {
+            !permissions.may_publish(&message.topic, message.qos, message.retain)
+        };
+        is_denied && !(principal.is_proven && self.is_superuser(principal.listener, principal.username))
     }
 
     /// Calls `evaluate` with the client of a delayed message, as the registry describes it now.

@@ -9,6 +9,7 @@ use rollcall_api::delayed::{
     CancelDelayedResponse, DelayedMessageList, DelayedMessageView, DelayedSchedule, DelayedTotals,
 };
 use rollcall_cluster::{Cluster, DelayedId, DelayedMessage, DelayedSelection};
+use rollcall_proto::tenant::Tenant;
 use rollcall_proto::topic::TopicFilter;
 use rollcall_state::roster::Roster;
 use serde::Deserialize;
@@ -32,6 +33,8 @@ pub(super) struct ListDelayedQuery {
     /// Only messages whose topic, without `$delayed/SECONDS/`, matches this filter. By default all messages, also those for
     /// topics that begin with `$`.
     filter: Option<String>,
+    /// Only messages for the topics of this tenant, also those that begin with `$`. It cannot be combined with `filter`.
+    tenant: Option<String>,
     /// The page size: 1 to 1000, 100 by default.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
@@ -53,7 +56,14 @@ pub(super) async fn list_delayed_messages(
 ) -> Result<Json<DelayedMessageList>, Problem> {
     let limit = paging::page_size_or_default(query.limit, paging::MAX_PAGE_SIZE)?;
     let after = parse_cursor(query.cursor.as_deref())?;
-    let selection = query.filter.map_or(Ok(DelayedSelection::All), parse_filter)?;
+    let selection = match (query.filter, query.tenant) {
+        (None, None) => DelayedSelection::All,
+        (Some(filter), None) => parse_filter(filter)?,
+        (None, Some(name)) => DelayedSelection::Tenant(
+            Tenant::parse(&name).map_err(|error| Problem::bad_request(format!("tenant: {error}")))?,
+        ),
+        (Some(_), Some(_)) => return Err(Problem::bad_request("give either filter or tenant")),
+    };
     let cluster = cluster.get()?;
     let page = cluster.delayed().list(&selection, after, limit).await?;
     let roster = cluster.roster().clone();
@@ -125,12 +135,14 @@ pub(super) async fn cancel_delayed_messages(
     let mut after = parse_cursor(query.cursor.as_deref())?;
     let deadline = Instant::now() + CANCEL_REQUEST_TIME_BUDGET;
     let mut cancelled = 0;
+    let mut too_late = 0;
     loop {
         let page = cancel_page(cluster.get()?, &selection, after).await?;
         cancelled += page.cancelled;
+        too_late += page.too_late;
         after = page.next;
         if after.is_none() || Instant::now() > deadline {
-            return Ok(Json(CancelDelayedResponse { cancelled, next: after.map(|id| id.to_string()) }));
+            return Ok(Json(CancelDelayedResponse { cancelled, too_late, next: after.map(|id| id.to_string()) }));
         }
     }
 }
@@ -138,8 +150,8 @@ pub(super) async fn cancel_delayed_messages(
 /// The result of [`cancel_page`].
 pub(crate) struct CancelledPage {
     pub cancelled: u64,
-    /// Whether a message could not be cancelled, because it is being published.
-    pub has_missed: bool,
+    /// How many messages could not be cancelled, because they are being published.
+    pub too_late: u64,
     pub next: Option<DelayedId>,
 }
 
@@ -153,7 +165,7 @@ pub(crate) async fn cancel_page(
     let ids: Vec<DelayedId> = page.messages.into_iter().map(|delayed| delayed.id).collect();
     let listed = ids.len() as u64;
     let cancelled = if ids.is_empty() { 0 } else { cluster.delayed().cancel(ids).await? };
-    Ok(CancelledPage { cancelled, has_missed: cancelled < listed, next: page.next })
+    Ok(CancelledPage { cancelled, too_late: listed - cancelled, next: page.next })
 }
 
 fn parse_filter(filter: String) -> Result<DelayedSelection, Problem> {

@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod alert_tests;
 mod clients;
+mod delayed;
 mod forgotten_sessions;
 mod group_baseline;
 mod history;

@@ -54,6 +54,8 @@ pub struct DelayedSchedule {
 pub struct CancelDelayedResponse {
     /// How many messages were cancelled. None of them will be published.
     pub cancelled: u64,
+    /// How many messages matched, but were already being published. They are not cancelled.
+    pub too_late: u64,
     /// Null if all messages were scanned. Otherwise repeat the request with it as `cursor`: one works for up to 10 seconds.
     pub next: Option<String>,
 }

@@ -119,6 +119,8 @@ warning_kinds! {
         "runbooks#rollcallreplicabehind", ["ReplicaBehind"];
     ConnectionsNearLimit: "connections_near_limit", "Serving, but near the limit of connections",
         "runbooks#rollcallconnectionsnearlimit", ["ConnectionsNearLimit"];
+    DelayedNearLimit: "delayed_near_limit", "Serving, but near the limit of delayed messages",
+        "runbooks#too-many-delayed-messages", ["NeedsAttention"];
     FilesNearLimit: "files_near_limit", "Serving, but a node is near its limit of open files",
         "runbooks#rollcallfilesnearlimit", ["FilesNearLimit"];
     DiskFilling: "disk_filling", "Serving, but the disk of a node is filling up",

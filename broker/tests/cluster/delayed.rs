@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::PROFILE;
+use crate::credentials::{JWT_SECRET, sign_jwt};
 
 const DELAYS_ON: &str = "listeners.tcp.delayed_publishing=true";
 
@@ -99,6 +100,9 @@ async fn real_topic_is_authorized_when_it_is_accepted_and_again_when_it_is_due()
     let cluster = PROFILE.start_with(1, &[DELAYS_ON]).await;
     let deny = |topic: &str| json!({ "effect": "deny", "actions": ["pub"], "resources": [topic] });
     save(&cluster, "policies/secret", deny("secret")).await;
+    // The client has no token, so this allows it nothing.
+    let by_claim = json!({ "priority": 0, "effect": "allow", "actions": ["pub"], "resources": ["${Claim.site}"] });
+    save(&cluster, "policies/by-claim", by_claim).await;
     let mut reader = subscriber(&cluster, 0, &ClientOptions::v5("reader"), "#").await;
     let mut device = connect(&cluster, 0, "device").await;
     assert_eq!(reason_for(&mut device, "$delayed/1/secret").await, ReasonCode::NotAuthorized);
@@ -110,6 +114,34 @@ async fn real_topic_is_authorized_when_it_is_accepted_and_again_when_it_is_due()
     save(&cluster, "block-rules/stolen", json!({ "client_id": "stolen" })).await;
     assert_eq!(reader.next_message(HANG_TIMEOUT).await.payload, "allowed");
     wait_for_drops(&cluster, "forbidden", 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn policy_with_a_claim_keeps_only_the_topics_allowed_that_it_could_match() {
+    let cluster = PROFILE.start_with(1, &[DELAYS_ON, &format!("access.jwt.secret={JWT_SECRET}")]).await;
+    let by_claim = json!({ "priority": 1, "effect": "allow", "actions": ["pub"], "resources": ["site/${Claim.site}"] });
+    save(&cluster, "policies/by-claim", by_claim).await;
+    let token = sign_jwt(u32::MAX.into(), json!({ "site": "north" }));
+    let mut device = subscriber(&cluster, 0, &ClientOptions::v5("device").credentials("eve", &token), "#").await;
+    for topic in ["$delayed/3/door", "$delayed/3/site/north"] {
+        device.publish(topic, b"x", QoS::AtLeastOnce).await;
+    }
+    save(&cluster, "policies/rest", json!({ "priority": 2, "effect": "deny", "actions": ["pub"] })).await;
+    assert_eq!(device.next_message(HANG_TIMEOUT).await.topic, "site/north");
+}
+
+#[apply(simulated!)]
+async fn full_group_that_rejects_publishers_still_takes_due_messages() {
+    let cluster = PROFILE.start_with(1, &[DELAYS_ON]).await;
+    save(&cluster, "shared-groups/workers", json!({ "filter": "jobs", "max_messages": 2, "overflow": "reject" })).await;
+    let mut backend = subscriber(&cluster, 0, &ClientOptions::v5("backend"), "done").await;
+    backend.publish_all((0..5).map(|job| new_publish("$delayed/1/jobs", [job], QoS::AtLeastOnce))).await;
+    backend.publish("$delayed/2/done", b"", QoS::AtLeastOnce).await;
+    backend.next_message(HANG_TIMEOUT).await;
+    let mut worker = subscriber(&cluster, 0, &ClientOptions::v5("worker"), "$share/workers/jobs").await;
+    for job in 0..5 {
+        assert_eq!(worker.next_message(HANG_TIMEOUT).await.payload, [job][..]);
+    }
 }
 
 #[apply(simulated!)]
@@ -130,6 +162,7 @@ async fn what_cannot_be_delayed_is_refused_and_counted() {
     }
     wait_for_drops(&cluster, "delay_refused", 9).await;
     assert_eq!(cluster.nodes[0].api().metric("rollcall_delayed_messages").await as u64, 2);
+    wait_for_warnings(&cluster.nodes[0].api(), "delayed_near_limit", &["100 % of delayed.max_messages"]).await;
     let with_will = ClientOptions::v5("pump").will("$delayed/5/state", b"gone");
     assert_eq!(connack_reason(&cluster, 0, &with_will).await, ReasonCode::TopicNameInvalid);
 }
@@ -141,7 +174,12 @@ async fn http_api_and_rules_delay_messages_too() {
     save(&cluster, "sinks/close", rule).await;
     let mut reader = subscriber(&cluster, 0, &ClientOptions::v5("reader"), "close/#").await;
     let post = async |body: Value| {
-        cluster.nodes[0].api().request(Method::POST, "/api/v1/publish", Some(&body)).await.expect("request failed").status()
+        cluster.nodes[0]
+            .api()
+            .request(Method::POST, "/api/v1/publish", Some(&body))
+            .await
+            .expect("request failed")
+            .status()
     };
     let sent_at = Instant::now();
     assert_eq!(post(json!({ "topic": "$delayed/1/door/7", "payload": "open", "qos": 1 })).await, StatusCode::OK);

@@ -67,7 +67,7 @@ async fn any_node_lists_messages_by_due_time_and_cancels_them() {
     }
     let response = api.request(Method::DELETE, "/api/v1/delayed?filter=plant/%23", None).await;
     let result: Value = response.expect("DELETE failed").json().await.expect("invalid JSON");
-    assert_eq!(result, json!({ "cancelled": 2, "next": null }));
+    assert_eq!(result, json!({ "cancelled": 2, "too_late": 0, "next": null }));
     assert_eq!(waiting_topics(&cluster, "").await, ["office"]);
 }
 

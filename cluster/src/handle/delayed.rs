@@ -9,6 +9,7 @@ use rollcall_schema::node::{DelayedMessagesReply, DelayedMessagesRequest};
 use rollcall_schema::shard::{CancelDelayed, DelayDetails, DelayMessage, DelayedLimits, shard_command};
 use rollcall_state::delayed::{DELAYED_SHARD, DelayedId, DelayedMessage, to_delayed_body};
 use rollcall_state::roster::level::DELAYED_MESSAGES;
+use rollcall_state::shard_map::slot_of;
 use tokio::time::timeout;
 
 use crate::consensus::error::ClusterError;
@@ -59,13 +60,22 @@ impl DelayedMessages {
         self.replica.topology().level >= DELAYED_MESSAGES
     }
 
+    /// Returns the limits that apply to the messages which arrive through this node.
+    pub fn limits(&self) -> DelayedLimits {
+        let configured = self.config.delayed_limits;
+        let max_bytes = configured.max_bytes.min(self.disk_space.usage().total_bytes / DISK_SHARE_DIVISOR);
+        DelayedLimits { max_bytes, ..configured }
+    }
+
     /// Submits a message to [`DELAYED_SHARD`]. Check [`Self::is_available`] and the room in that shard first.
     pub fn store(&self, message: &Message, details: DelayDetails) -> ShardResponseFuture {
         let delay_ms = u64::from(details.delay_secs) * 1_000 + LOG_TIME_MARGIN_MS;
-        let configured = self.config.delayed_limits;
-        let max_bytes = configured.max_bytes.min(self.disk_space.usage().total_bytes / DISK_SHARE_DIVISOR);
-        let limits = Some(DelayedLimits { max_bytes, ..configured });
-        let delay = DelayMessage { message: to_delayed_body(message, details), delay_ms, limits };
+        let delay = DelayMessage {
+            message: to_delayed_body(message, details),
+            delay_ms,
+            limits: Some(self.limits()),
+            publisher_slot: slot_of(&message.publisher).0,
+        };
         self.shards.publish(DELAYED_SHARD, shard_command::Kind::Delay(delay), PublishSource::Client)
     }
 

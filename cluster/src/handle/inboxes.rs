@@ -106,8 +106,9 @@ impl Inboxes {
         }
         let body = self.encode_inbox_body(message, targets.iter().flat_map(|shard| &shard.targets));
         let expires_in_ms = remaining_lifetime_ms(message);
+        let is_accepted = source == PublishSource::DelayQueue;
         let enqueue = |ShardTargets { shard, targets }| {
-            let enqueue = Enqueue { message: body.clone(), targets, expires_in_ms, origin: None, copy_as_of: 0 };
+            let enqueue = Enqueue { message: body.clone(), targets, expires_in_ms, is_accepted, ..Enqueue::default() };
             self.shards.publish(GroupId(shard), shard_command::Kind::Enqueue(enqueue), source)
         };
         targets.into_iter().map(enqueue).collect()
@@ -129,7 +130,7 @@ impl Inboxes {
         let message = self.encode_inbox_body(&delivery.message, [&target]);
         let expires_in_ms = remaining_lifetime_ms(&delivery.message);
         let copy_as_of = read_point.map_or(0, |read_point| read_point.index.0);
-        let enqueue = Enqueue { message, targets: vec![target], expires_in_ms, origin: None, copy_as_of };
+        let enqueue = Enqueue { message, targets: vec![target], expires_in_ms, copy_as_of, ..Enqueue::default() };
         self.shards.submit(shard, shard_command::Kind::Enqueue(enqueue))
     }
 

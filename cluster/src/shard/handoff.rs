@@ -149,11 +149,11 @@ impl HandoffTask {
                 continue;
             }
             let enqueue = Enqueue {
-                copy_as_of: 0,
                 message: message.clone(),
                 targets: targets.targets,
                 expires_in_ms,
                 origin: pending.handoff.origin.clone(),
+                ..Enqueue::default()
             };
             responses.push(self.shards.submit(shard, shard_command::Kind::Enqueue(enqueue)));
             progress.submitted.insert(shard, number);

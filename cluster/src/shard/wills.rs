@@ -166,7 +166,7 @@ impl WillPublisher {
                     targets,
                     expires_in_ms: will.will.expires_in_ms,
                     origin: Some(origin_of(will)),
-                    copy_as_of: 0,
+                    ..Enqueue::default()
                 };
                 responses.push(self.shards.submit(GroupId(shard), shard::shard_command::Kind::Enqueue(enqueue)));
             }

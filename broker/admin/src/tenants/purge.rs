@@ -103,7 +103,7 @@ impl TenantPurge<'_> {
         loop {
             let page = cancel_page(self.cluster, &selection, after).await?;
             removal.delayed_messages += page.cancelled;
-            if page.has_missed {
+            if page.too_late > 0 {
                 sleep(POLL_INTERVAL).await;
             } else if page.next.is_some() {
                 after = page.next;
@@ -111,7 +111,7 @@ impl TenantPurge<'_> {
                 return Ok(true);
             }
             // The next request scans from the start, so one that stopped among other tenants' messages would never finish.
-            let has_found_any = page.has_missed || removal.delayed_messages > 0;
+            let has_found_any = page.too_late > 0 || removal.delayed_messages > 0;
             if has_found_any && Instant::now() > deadline {
                 return Ok(false);
             }

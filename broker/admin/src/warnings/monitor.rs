@@ -14,6 +14,7 @@ use rollcall_schema::ids::NodeId;
 use rollcall_schema::roster::{NodeRecord, NodeState};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use super::delayed::delayed_limit_warning;
 use super::forgotten_sessions::forgotten_sessions_warning;
 use super::group_baseline::GroupBaselines;
 use super::history::{SAMPLE_INTERVAL, SAMPLES_PER_MINUTE};
@@ -76,6 +77,7 @@ pub(crate) async fn run_health_monitor(
         about_node.extend(statuses.node_warnings());
         about_node.extend(free_space.filling_warning());
         about_node.extend(queue_limits::queue_limits_warning(&cluster));
+        about_node.extend(delayed_limit_warning(&cluster));
         about_node.extend(retained_topics::disallowed_topic_warnings(&cluster));
         about_node.extend(unused_prefix_warnings(&sources, &cluster, &monitoring.accounting.unused_prefixes).await);
         let settings_differences = settings_differences.clone();

@@ -51,8 +51,10 @@ impl AdminClient<'_> {
 
     /// Returns the query for the messages in the command's scope that match `filter`.
     fn delayed_query(&self, filter: Option<&str>) -> String {
-        let filter = filter.or(self.tenant.and(Some("#"))).map(|filter| self.full_name(filter));
-        query_suffix(&[("filter", filter.as_deref())])
+        match filter {
+            Some(filter) => query_suffix(&[("filter", Some(&self.full_name(filter)))]),
+            None => query_suffix(&[("tenant", self.tenant)]),
+        }
     }
 
     fn list_delayed(&self, filter: Option<&str>) -> Result<(), CtlError> {
@@ -100,16 +102,18 @@ impl AdminClient<'_> {
     fn cancel_matching_delayed(&self, filter: &str) -> Result<(), CtlError> {
         let path = format!("delayed?filter={}", percent::encode(&self.full_name(filter)));
         let mut cancelled = 0;
+        let mut too_late = 0;
         let mut cursor = None;
         loop {
             let cursor_query = query_suffix(&[("cursor", cursor.as_deref())]);
             let response: CancelDelayedResponse =
                 self.parse(&self.request_json("DELETE", &format!("{path}{cursor_query}"))?)?;
             cancelled += response.cancelled;
+            too_late += response.too_late;
             cursor = response.next;
             if cursor.is_none() {
                 self.print_cancelled_count(cancelled);
-                return Ok(());
+                return if too_late == 0 { Ok(()) } else { Err(CtlError::DelayedBeingPublished(too_late)) };
             }
         }
     }

@@ -29,6 +29,8 @@ pub enum CtlError {
     NoReceipt,
     #[error("not waiting, or already being published: {0}")]
     DelayedNotWaiting(String),
+    #[error("it is too late to cancel {0} more: the broker is already publishing them")]
+    DelayedBeingPublished(u64),
     #[error("--watch only works with commands that change nothing")]
     WatchNotReadOnly,
     #[error(

@@ -133,7 +133,7 @@ impl Router {
             match refusal {
                 Some(PublishRefusal::RetainedFull) => self.count_drop(publisher, DropCause::RetainedFull),
                 Some(PublishRefusal::TenantQuota(_)) => self.count_drop(publisher, DropCause::TenantQuota),
-                // The shards count these.
+                // No queue rejects a due message. One that is far beyond its limit drops it, which its shard counts.
                 Some(PublishRefusal::QueueFull | PublishRefusal::DelayedFull) | None => {}
             }
         }

@@ -8,7 +8,7 @@
 use std::ops::Bound;
 
 use rollcall_proto::tenant::Tenant;
-use rollcall_schema::ids::LogTime;
+use rollcall_schema::ids::{LogTime, Slot};
 use rollcall_schema::shard::{
     AdvanceDelayed, CancelDelayed, DelayMessage, DelayedLimitReached, DelayedLimits, DelayedRecord, shard_outcome,
 };
@@ -20,17 +20,36 @@ use crate::delayed::{DELAYED_SHARD, DelayedId};
 use crate::message::topic_of_body;
 use crate::sorted_map::SortedMap;
 
-/// A tenant must leave this fraction (1/N) of the room that the other publishers have left.
+/// A holder must leave this fraction (1/N) of the room that the others have left.
 const RESERVED_ROOM_DIVISOR: u64 = 8;
 
-/// The delayed messages of the cluster. Each owns a reference to its body, which has all but its due time.
+/// Whose share of the limits a message counts towards, so that one publisher cannot lock the others out.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DelayedHolder {
+    Tenant(Tenant),
+    /// The clients outside tenants whose ids have this slot. Totals for each client could take more memory than the messages.
+    Clients(Slot),
+}
+
+impl DelayedHolder {
+    pub fn new(tenant: Option<Tenant>, publisher_slot: u32) -> Self {
+        tenant.map_or(DelayedHolder::Clients(Slot(publisher_slot)), DelayedHolder::Tenant)
+    }
+
+    fn tenant(&self) -> Option<&Tenant> {
+        match self {
+            DelayedHolder::Tenant(tenant) => Some(tenant),
+            DelayedHolder::Clients(_) => None,
+        }
+    }
+}
+
+/// The delayed messages of the cluster. Each owns a reference to its body, which may be in a file.
 #[derive(Debug, Clone, Default)]
 pub(super) struct DelayQueue {
-    ids: SortedMap<DelayedId, ()>,
+    messages: SortedMap<DelayedId, DelayedHolder>,
     totals: BodyTotals,
-    /// The tenant of each message that has one, by body id. The body may be in a file, which the state machine cannot read.
-    tenants: SortedMap<u64, Tenant>,
-    totals_by_tenant: SortedMap<Tenant, BodyTotals>,
+    totals_by_holder: SortedMap<DelayedHolder, BodyTotals>,
     /// The messages up to this one are claimed. New ones are due after the shard's time, and so sort after it.
     pub claimed_up_to: Option<DelayedId>,
 }
@@ -39,30 +58,32 @@ fn body_len(id: DelayedId, bodies: &BodyStore) -> usize {
     bodies.get(id.body_id).map_or(0, |body| body.len as usize)
 }
 
-/// Returns whether `added` fits below `limit`. `own` is the part of `used` that the publisher's tenant has, if it has one.
-fn fits(added: u64, used: u64, own: Option<u64>, limit: u64) -> bool {
-    let left_by_others = limit.saturating_sub(used - own.unwrap_or(0));
-    let reserved = own.map_or(0, |_| left_by_others / RESERVED_ROOM_DIVISOR);
-    used + added + reserved <= limit
+/// Returns whether `added` fits below `limit`. `own` is the part of `used` that the same holder has.
+fn fits(added: u64, used: u64, own: u64, limit: u64) -> bool {
+    let left_by_others = limit.saturating_sub(used - own);
+    used + added + left_by_others / RESERVED_ROOM_DIVISOR <= limit
 }
 
 impl DelayQueue {
-    pub fn ids(&self) -> impl Iterator<Item = DelayedId> {
-        self.ids.keys().copied()
+    pub fn iter(&self) -> impl Iterator<Item = (DelayedId, &DelayedHolder)> {
+        self.messages.iter().map(|(id, holder)| (*id, holder))
     }
 
-    pub fn tenant_of(&self, id: DelayedId) -> Option<&Tenant> {
-        self.tenants.get(&id.body_id)
+    pub fn ids(&self) -> impl Iterator<Item = DelayedId> {
+        self.messages.keys().copied()
     }
 
     pub fn totals_by_tenant(&self) -> impl Iterator<Item = (&Tenant, &BodyTotals)> {
-        self.totals_by_tenant.iter()
+        self.totals_by_holder.iter().filter_map(|(holder, totals)| Some((holder.tenant()?, totals)))
     }
 
     pub fn records(&self) -> impl Iterator<Item = DelayedRecord> {
-        self.ids().map(|id| DelayedRecord {
-            id: Some(id.into()),
-            tenant: self.tenant_of(id).map(Tenant::to_string).unwrap_or_default(),
+        self.iter().map(|(id, holder)| {
+            let record = DelayedRecord { id: Some(id.into()), ..DelayedRecord::default() };
+            match holder {
+                DelayedHolder::Tenant(tenant) => DelayedRecord { tenant: tenant.to_string(), ..record },
+                DelayedHolder::Clients(slot) => DelayedRecord { publisher_slot: slot.0, ..record },
+            }
         })
     }
 
@@ -70,36 +91,34 @@ impl DelayQueue {
         Some(id) <= self.claimed_up_to
     }
 
-    fn has_room(&self, len: usize, tenant: Option<&Tenant>, limits: DelayedLimits) -> bool {
-        let own = tenant.map(|tenant| self.totals_by_tenant.get(tenant).copied().unwrap_or_default());
-        fits(1, self.totals.count, own.map(|own| own.count), limits.max_messages)
-            && fits(len as u64, self.totals.bytes, own.map(|own| own.bytes), limits.max_bytes)
+    fn has_room(&self, len: usize, holder: &DelayedHolder, limits: DelayedLimits) -> bool {
+        let own = self.totals_by_holder.get(holder).copied().unwrap_or_default();
+        fits(1, self.totals.count, own.count, limits.max_messages)
+            && fits(len as u64, self.totals.bytes, own.bytes, limits.max_bytes)
     }
 
     /// Adds a message without checking the limits. The caller must have added the reference to its body.
-    pub fn insert(&mut self, id: DelayedId, tenant: Option<Tenant>, bodies: &mut BodyStore) {
+    pub fn insert(&mut self, id: DelayedId, holder: DelayedHolder, bodies: &mut BodyStore) {
         let len = body_len(id, bodies);
-        self.ids.insert(id, ());
-        self.totals.add(len);
-        let Some(tenant) = tenant else { return };
         // All messages of a tenant share one copy of its name.
-        let known = self.totals_by_tenant.range_from(Bound::Included(&tenant)).next();
-        let tenant = known.map(|(known, _)| known).filter(|known| **known == tenant).cloned().unwrap_or(tenant);
-        self.totals_by_tenant.update_or_default(&tenant, || Some(tenant.clone()), |totals| totals.add(len));
-        bodies.tenants.add_delayed(&tenant, len as u64);
-        self.tenants.insert(id.body_id, tenant);
+        let known = self.totals_by_holder.range_from(Bound::Included(&holder)).next();
+        let holder = known.map(|(known, _)| known).filter(|known| **known == holder).cloned().unwrap_or(holder);
+        self.totals.add(len);
+        self.totals_by_holder.update_or_default(&holder, || Some(holder.clone()), |totals| totals.add(len));
+        if let Some(tenant) = holder.tenant() {
+            bodies.tenants.add_delayed(tenant, len as u64);
+        }
+        self.messages.insert(id, holder);
     }
 
     /// Removes a message and releases its body. Returns whether it existed.
     fn remove(&mut self, id: DelayedId, bodies: &mut BodyStore) -> bool {
-        if self.ids.remove(&id).is_none() {
-            return false;
-        }
+        let Some(holder) = self.messages.remove(&id) else { return false };
         let len = body_len(id, bodies);
         self.totals.subtract(len);
-        if let Some(tenant) = self.tenants.remove(&id.body_id) {
-            self.totals_by_tenant.update_or_default(&tenant, || None, |totals| totals.subtract(len));
-            bodies.tenants.remove_delayed(&tenant, len as u64);
+        self.totals_by_holder.update_or_default(&holder, || None, |totals| totals.subtract(len));
+        if let Some(tenant) = holder.tenant() {
+            bodies.tenants.remove_delayed(tenant, len as u64);
         }
         bodies.release(id.body_id);
         true
@@ -114,12 +133,11 @@ impl DelayQueue {
     /// Panics if the totals disagree with the messages, or a claimed message is not due.
     pub fn check_invariants(&self, time: LogTime, bodies: &BodyStore) {
         assert_eq!(self.totals, self.ids().map(|id| body_len(id, bodies)).collect());
-        let mut expected = SortedMap::<Tenant, BodyTotals>::default();
-        for (id, tenant) in self.ids().filter_map(|id| Some((id, self.tenant_of(id)?))) {
-            expected.update_or_default(tenant, || Some(tenant.clone()), |totals| totals.add(body_len(id, bodies)));
+        let mut expected = SortedMap::<DelayedHolder, BodyTotals>::default();
+        for (id, holder) in self.iter() {
+            expected.update_or_default(holder, || Some(holder.clone()), |totals| totals.add(body_len(id, bodies)));
         }
-        assert_eq!(expected, self.totals_by_tenant);
-        assert_eq!(self.tenants.len() as u64, expected.values().map(|totals| totals.count).sum::<u64>());
+        assert_eq!(expected, self.totals_by_holder);
         assert!(self.claimed_up_to.is_none_or(|claimed| claimed.due_at <= time));
     }
 }
@@ -130,14 +148,14 @@ impl Shard {
         let Some(topic) = topic_of_body(&delay.message).filter(|_| self.group_id == DELAYED_SHARD) else {
             return stale();
         };
-        let tenant = Tenant::of(&topic);
-        if !self.delayed.has_room(delay.message.len(), tenant.as_ref(), delay.limits.unwrap_or_default()) {
+        let holder = DelayedHolder::new(Tenant::of(&topic), delay.publisher_slot);
+        if !self.delayed.has_room(delay.message.len(), &holder, delay.limits.unwrap_or_default()) {
             return shard_outcome::Kind::DelayedFull(DelayedLimitReached {});
         }
         // Neither the shard's time nor the body ids ever decrease, so messages with the same delay stay in order.
         let body_id = self.bodies.store(&delay.message, LogTime::NEVER);
         let id = DelayedId { due_at: self.time.after(delay.delay_ms), body_id };
-        self.delayed.insert(id, tenant, &mut self.bodies);
+        self.delayed.insert(id, holder, &mut self.bodies);
         done(1)
     }
 
@@ -172,8 +190,7 @@ impl Shard {
 
     /// Returns the memory that the order of the delayed messages takes, without their bodies.
     pub fn delayed_index_bytes(&self) -> u64 {
-        let DelayQueue { ids, tenants, .. } = &self.delayed;
-        (ids.len() * size_of::<DelayedId>() + tenants.len() * size_of::<(u64, Tenant)>()) as u64
+        self.delayed.totals.count * size_of::<(DelayedId, DelayedHolder)>() as u64
     }
 
     /// Returns the delayed message that is due first.
@@ -183,8 +200,9 @@ impl Shard {
 
     /// Returns up to `limit` delayed messages after `after` in order, each with its tenant and its body.
     pub fn delayed_after(&self, after: Option<DelayedId>, limit: usize) -> Vec<(DelayedId, Option<Tenant>, BodyRef)> {
-        let rest = self.delayed.ids.range_from(after.as_ref().map_or(Bound::Unbounded, Bound::Excluded)).take(limit);
-        rest.map(|(id, ())| (*id, self.delayed.tenant_of(*id).cloned(), self.bodies.to_ref(id.body_id))).collect()
+        let rest =
+            self.delayed.messages.range_from(after.as_ref().map_or(Bound::Unbounded, Bound::Excluded)).take(limit);
+        rest.map(|(id, holder)| (*id, holder.tenant().cloned(), self.bodies.to_ref(id.body_id))).collect()
     }
 
     /// Returns the delayed messages that the leader must publish, in order.

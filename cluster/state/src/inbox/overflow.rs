@@ -21,7 +21,7 @@ const HEADROOM_BYTES: u64 = 64 << 20;
 pub(super) enum MessageOrigin {
     /// Its sender waits for the outcome, and keeps the message if it is rejected.
     Refusable,
-    /// It was accepted elsewhere, like a will or a QoS 2 message in its publisher's shard.
+    /// It was accepted elsewhere, like a will, a delayed message or a QoS 2 message in its publisher's shard.
     Accepted,
     /// It moves from a group's queue to a member. It is never dropped, and displaces no other message.
     GroupQueue,

@@ -103,10 +103,10 @@ impl Resharded {
             shard.receipts.push(PendingReceipt { body_id, ..receipt.clone() }, &shard.bodies);
         }
         // The claim is not copied, because no leader of the new cluster has begun to publish it.
-        for id in source.delayed.ids() {
+        for (id, holder) in source.delayed.iter() {
             let shard = &mut self.shards[index_of(DELAYED_SHARD)];
             let body_id = shard.bodies.copy_from(&source.bodies, id.body_id, offset);
-            shard.delayed.insert(DelayedId { body_id, ..id }, source.delayed.tenant_of(id).cloned(), &mut shard.bodies);
+            shard.delayed.insert(DelayedId { body_id, ..id }, holder.clone(), &mut shard.bodies);
         }
         for (topic, body_id) in source.retained_topics.body_ids.iter() {
             let shard = &mut self.shards[index_of(roster.shards().shard_of(topic))];
@@ -149,7 +149,7 @@ fn apply_handoff(
             targets: targets.targets.clone(),
             expires_in_ms: (*expires_at != LogTime::NEVER).then(|| expires_at.since(shard.time)),
             origin: handoff.origin.clone(),
-            copy_as_of: 0,
+            ..Enqueue::default()
         };
         shard.enqueue(&enqueue, false, &mut effects);
         shard.queue_new_receipts(&mut effects);

@@ -73,6 +73,7 @@ impl Shard {
         let handoff = enqueue.origin.as_ref();
         let origin = match handoff {
             Some(_) => MessageOrigin::Accepted,
+            None if enqueue.is_accepted => MessageOrigin::Accepted,
             None if copies_retained && enqueue.copy_as_of != 0 => MessageOrigin::RetainedScan,
             None => MessageOrigin::Refusable,
         };

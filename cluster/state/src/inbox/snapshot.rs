@@ -15,6 +15,7 @@ use rollcall_schema::shard::{self as wire, ShardSnapshotHeader};
 use super::Shard;
 use super::bodies::{BodyRef, BodyStore};
 use super::body_table::{TableReader, TableRow, TableWriter};
+use super::delayed::DelayedHolder;
 use super::entries::BlockInterner;
 use super::extras::InboxExtras;
 use super::origins::HandoffDeduplicator;
@@ -209,7 +210,8 @@ impl Shard {
             let record: wire::DelayedRecord = read_record(input)?;
             let id = record.id.unwrap_or_default();
             add_body_ref(&mut shard.bodies, id.body_id)?;
-            shard.delayed.insert(id.into(), Tenant::parse(&record.tenant).ok(), &mut shard.bodies);
+            let holder = DelayedHolder::new(Tenant::parse(&record.tenant).ok(), record.publisher_slot);
+            shard.delayed.insert(id.into(), holder, &mut shard.bodies);
         }
         if shard.bodies.iter().any(|(_, body)| body.ref_count == 0) {
             return Err(SnapshotDecodeError::Inconsistent("unreferenced message body"));

@@ -19,11 +19,16 @@ import { ExpandablePayload } from './payload'
 /** Each request scans a limited number of messages. */
 const cancelMatching = async (filter: string) => {
   let cursor: string | null | undefined
+  let tooLate = 0
   do {
     const path = withQuery('delayed', { filter, cursor })
     const result: DeleteResponse<'delayed'> = await request(path, { method: 'DELETE' })
     cursor = result.next
+    tooLate += result.too_late
   } while (cursor)
+  if (tooLate > 0) {
+    throw new Error(`It was too late to cancel ${formatCount(tooLate, 'message')}. All others were cancelled.`)
+  }
 }
 
 const COLUMNS: Column<DelayedMessage>[] = [
@@ -51,7 +56,7 @@ export const DelayedView = ({ parameters }: { parameters: URLSearchParams }) => 
   const tenant = useTenant()
   const fullFilter = tenant === '' ? filter : fullName(tenant, filter || '#')
   const pagination = usePagination(fullFilter)
-  const page = useFullPage('delayed', { filter: fullFilter }, pagination.cursor)
+  const page = useFullPage('delayed', filter === '' ? { tenant } : { filter: fullFilter }, pagination.cursor)
   const totals = useApi('delayed', { limit: 1 }, { enabled: tenant === '' })
   const refresh = () => {
     page.refresh()

@@ -8,13 +8,14 @@ use shard_command::Kind;
 use super::round_trip::{assert_survives_transfer, round_trip};
 use super::*;
 use crate::delayed::DelayedId;
-use crate::shard_map::ShardMap;
+use crate::shard_map::{ShardMap, slot_of};
 
 const FULL: shard_outcome::Kind = shard_outcome::Kind::DelayedFull(DelayedLimitReached {});
 
+/// Each topic has its own publisher.
 fn delay_within(topic: &str, payload: &str, delay_ms: u64, max_messages: u64, max_bytes: u64) -> Kind {
     let limits = Some(DelayedLimits { max_messages, max_bytes });
-    Kind::Delay(DelayMessage { message: message(topic, payload), delay_ms, limits })
+    Kind::Delay(DelayMessage { message: message(topic, payload), delay_ms, limits, publisher_slot: slot_of(topic).0 })
 }
 
 pub(super) fn delay(topic: &str, payload: &str, delay_ms: u64) -> Kind {
@@ -73,14 +74,14 @@ fn only_a_message_that_is_not_claimed_can_be_cancelled() {
 }
 
 #[test]
-fn limits_are_exact_and_a_tenant_leaves_room_for_others() {
+fn each_tenant_and_each_client_leaves_room_for_others() {
     let mut harness = ShardHarness::new();
     let mut fill =
         |topic| (0..).take_while(|_| harness.run(delay_within(topic, "x", 100, 64, 1 << 20)).0 != FULL).count();
-    assert_eq!(["$tenant/a/t", "$tenant/b/t", "t"].map(&mut fill), [56, 7, 1]);
+    assert_eq!(["$tenant/a/t", "t", "$tenant/b/t"].map(&mut fill), [56, 7, 1]);
     let bytes = harness.shard.delayed_totals().bytes + message("t", "x").len() as u64;
-    assert_eq!(harness.run(delay_within("t", "x", 100, 99, bytes - 1)).0, FULL);
-    assert_eq!(harness.run(delay_within("t", "x", 100, 99, bytes)).0, done(1));
+    assert_eq!(harness.run(delay_within("u", "x", 100, 99, bytes - 1)).0, FULL);
+    assert_eq!(harness.run(delay_within("u", "x", 100, 99, bytes + 1)).0, done(1));
     let tenant_bytes = 56 * message("$tenant/a/t", "x").len() as u64;
     assert_eq!(round_trip(&harness.shard).stored_by_tenants(Some("a"))["a"].queued_bytes, tenant_bytes);
     assert_survives_transfer(&harness.shard);
