@@ -19,6 +19,7 @@ mod includes;
 mod listeners;
 mod rule;
 mod section;
+mod session_limits;
 mod settings;
 mod skip;
 mod tables;
@@ -64,7 +65,9 @@ pub fn read(
     authorization::translate(config.take_section("authorization"), &mut export, root, plan)?;
     tables::translate(export, plan)?;
     defaults::report(&config, &listeners, plan);
+    let queue_capacity = session_limits::translate(&mut config, &listeners, plan);
     settings::translate(config, &listeners, plan);
+    queue_capacity.set_byte_limit(plan);
     plan.note(Skipped, "sessions", "they are not in an export: clients subscribe again");
     plan.note(Skipped, "delayed messages", "those that wait in EMQX are not carried over: let EMQX publish them first");
     Ok(())

@@ -264,3 +264,49 @@ async fn rule_topics_that_never_matched_in_emqx_do_not_take_effect() {
     import.assert_reported("LEFT OUT", &["$delayed/# has never matched", "$queue/a has never matched"]);
     import.assert_reported("TAKEN OVER", &["(file) policies: 0"]);
 }
+
+#[tokio::test]
+async fn limit_that_listeners_share_takes_the_largest_value_in_effect() {
+    let import = EmqxImport::run(
+        "mqtt { max_mqueue_len = 1000, max_topic_alias = 10, max_inflight = 20, idle_timeout = 5s }
+        zones.backend.mqtt { max_mqueue_len = 100000, max_topic_alias = 500, max_inflight = 200, idle_timeout = 2m }
+        zones.backend.mqtt.max_awaiting_rel = infinity
+        zones.unused.mqtt.max_inflight = 9000
+        listeners.ws.default.zone = backend",
+    )
+    .await;
+    import.assert_settings(&[
+        ("inbox.max_messages", "100200"),
+        ("session.topic_alias_maximum", "500"),
+        ("session.max_inflight", "200"),
+        ("session.connect_timeout", "2m"),
+        ("session.receive_maximum", "65535"),
+    ]);
+    for subject in ["max_mqueue_len", "max_topic_alias", "max_inflight", "idle_timeout", "max_awaiting_rel (default)"] {
+        import.assert_reported(ALLOWS_MORE, &[&format!("mqtt.{subject} raised for the listeners tcp:")]);
+    }
+    assert!(!import.report.contains("for the listeners ws"), "{}", import.report);
+
+    let import = EmqxImport::run("zones.small.mqtt.max_mqueue_len = 10\nlisteners.ws.default.zone = small").await;
+    import.assert_settings(&[("inbox.max_messages", "1032")]);
+    import.assert_reported(ALLOWS_MORE, &["zones.small.mqtt.max_mqueue_len raised for the listeners ws:"]);
+
+    let import = EmqxImport::run("mqtt.max_inflight = 500\nzones.default.mqtt.max_inflight = 5").await;
+    import.assert_settings(&[("session.max_inflight", "5")]);
+}
+
+#[tokio::test]
+async fn queue_gets_room_for_the_messages_that_emqx_kept() {
+    for (settings, max_messages, max_bytes, effect) in [
+        ("", "", "65MiB", "average more than 66043 bytes. Raise inbox.max_bytes"),
+        ("mqtt.max_mqueue_len = 100000", "100032", "1GiB", "average more than 10733 bytes"),
+        ("mqtt.max_mqueue_len = 0", "10000000", "1GiB", "average more than 107 bytes"),
+        ("mqtt { max_inflight = 10000, max_packet_size = 1KB }", "11000", "11MiB", "largest packets fits"),
+        ("mqtt { max_mqueue_len = 10, max_packet_size = 1KB }", "42", "4MiB", "largest packets fits"),
+        ("mqtt.max_packet_size = 200MB", "", "200MiB", "average more than 203212 bytes"),
+    ] {
+        let import = EmqxImport::run(settings).await;
+        import.assert_settings(&[("inbox.max_messages", max_messages), ("inbox.max_bytes", max_bytes)]);
+        import.assert_reported("DIFFERENT", &[effect]);
+    }
+}

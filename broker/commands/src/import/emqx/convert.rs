@@ -47,8 +47,21 @@ fn clamp(limit: u64, range: RangeInclusive<u64>, format: fn(u64) -> toml::Value)
     }
 }
 
-fn parse_limit(text: &str, parse: fn(&str) -> Option<u64>) -> Option<u64> {
+/// Reads a limit with `parse`. `infinity` becomes `u64::MAX`.
+pub fn parse_limit(text: &str, parse: fn(&str) -> Option<u64>) -> Option<u64> {
     if text == "infinity" { Some(u64::MAX) } else { parse(text) }
+}
+
+pub fn parse_count(text: &str) -> Option<u64> {
+    parse_limit(text, |text| text.parse().ok())
+}
+
+pub fn clamp_count(limit: u64, range: RangeInclusive<u64>) -> ConvertedValue {
+    clamp(limit, range, integer_value)
+}
+
+pub fn clamp_duration(limit_ms: u64, range_ms: RangeInclusive<u64>) -> ConvertedValue {
+    clamp(limit_ms, range_ms, duration_value)
 }
 
 fn integer_value(number: u64) -> toml::Value {
@@ -68,7 +81,7 @@ pub fn flag(text: &str) -> Option<ConvertedValue> {
 }
 
 pub fn count(text: &str, range: RangeInclusive<u64>) -> Option<ConvertedValue> {
-    Some(clamp(parse_limit(text, |text| text.parse().ok())?, range, integer_value))
+    Some(clamp_count(parse_count(text)?, range))
 }
 
 /// Like [`count`], for a setting in which 0 means no limit.
@@ -81,7 +94,7 @@ pub fn size(text: &str, range: RangeInclusive<u64>) -> Option<ConvertedValue> {
 }
 
 pub fn duration(text: &str, range_ms: RangeInclusive<u64>) -> Option<ConvertedValue> {
-    Some(clamp(parse_limit(text, parse_duration_ms)?, range_ms, duration_value))
+    Some(clamp_duration(parse_limit(text, parse_duration_ms)?, range_ms))
 }
 
 /// Converts a rate of messages or connections.

@@ -1,8 +1,9 @@
 //! What becomes of each setting of EMQX 5.8, and of the rate limits of later versions.
 //!
 //! A limit that is lost, even in part, allows more. A setting that is in no table is reported as unknown, unless
-//! another module has read it: `listeners` reads addresses, certificates and logins, and `identity` the sources of
-//! usernames and client ids. The tests of the import keep a list of EMQX's keys, and fail if one is unknown.
+//! another module has read it: `listeners` reads addresses, certificates and logins, `identity` the sources of
+//! usernames and client ids, and `session_limits` the limits that all listeners share.
+//! The tests of the import keep a list of EMQX's keys, and fail if one is unknown.
 
 use super::convert;
 use super::decision::Decision;
@@ -118,7 +119,6 @@ pub const ZONE_DECISIONS: &[Decision] = &[
         Some(convert::count(text, 1..=65_535)?.with_difference(MorePermissive, "only for subscriptions"))
     }),
     Decision::map("mqtt.max_qos_allowed", "listeners.*.max_qos", |text| convert::count(text, 0..=2)),
-    Decision::map("mqtt.max_topic_alias", "session.topic_alias_maximum", |text| convert::count(text, 0..=65_535)),
     Decision::map("mqtt.retain_available", "listeners.*.retain", convert::flag),
     Decision::map("mqtt.strict_mode", "listeners.*.strict_topics", |text| {
         let (outcome, difference) = match text {
@@ -130,7 +130,6 @@ pub const ZONE_DECISIONS: &[Decision] = &[
     Decision::left_out("mqtt.response_information", "a CONNACK has no Response Information").unless(""),
     Decision::left_out("mqtt.client_attrs_init", "clients do not get these attributes"),
     // Timeouts.
-    Decision::map("mqtt.idle_timeout", "session.connect_timeout", |text| convert::duration(text, 100..=600_000)),
     Decision::map("mqtt.server_keepalive", "listeners.*.keep_alive_max", convert::keep_alive).unless("disabled"),
     Decision::map("mqtt.server_keepalive", "listeners.*.keep_alive_min", |text| {
         let difference = "3.x clients with a shorter keep alive may now be silent for this long too";
@@ -171,17 +170,9 @@ pub const ZONE_DECISIONS: &[Decision] = &[
     ),
     Decision::allows_more("mqtt.message_expiry_interval", "a queued message only expires if its publisher says so")
         .unless("infinity"),
-    Decision::map("mqtt.max_inflight", "session.max_inflight", |text| convert::count(text, 1..=10_000)),
-    Decision::map("mqtt.max_awaiting_rel", "session.receive_maximum", |text| {
-        Some(convert::count(text, 1..=65_535)?.with_difference(Different, "QoS 1 messages count too"))
-    }),
     Decision::allows_more("mqtt.await_rel_timeout", "a QoS 2 message waits for its PUBREL until the session ends"),
     Decision::differs("mqtt.retry_interval", "a client gets an unacknowledged message again only when it reconnects")
         .unless("infinity"),
-    Decision::map("mqtt.max_mqueue_len", "inbox.max_messages", |text| {
-        let difference = "messages in flight count too, and inbox.max_bytes also applies";
-        Some(convert::count_or_unlimited(text, 1..=10_000_000)?.with_difference(Different, difference))
-    }),
     Decision::differs("mqtt.mqueue_store_qos0", QOS_0_EFFECT).unless("false"),
     Decision::differs("mqtt.mqueue_priorities", "topics have no priorities, for delivery or in a full queue")
         .unless("disabled"),

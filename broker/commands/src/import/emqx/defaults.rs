@@ -1,4 +1,6 @@
 //! EMQX's defaults where they differ from Rollcall's. An export only contains the settings that were changed.
+//!
+//! `session_limits` reports the defaults of the limits that it translates.
 
 use super::decisions::{QOS_0_EFFECT, SEND_TIMEOUT_EFFECT, SHUTDOWN_EFFECT, WEBSOCKET_IDLE_EFFECT};
 use super::listeners::ImportedListener;
@@ -20,14 +22,9 @@ type ReportedDefault = (&'static str, &'static str, ImportOutcome, &'static str)
 
 const TOP_LEVEL_DEFAULTS: &[ReportedDefault] = &[
     ("mqtt.mqueue_store_qos0", "true", Different, QOS_0_EFFECT),
-    ("mqtt.max_mqueue_len", "1000", MorePermissive, "inbox.max_messages is 10000, but inbox.max_bytes also applies"),
-    ("mqtt.max_inflight", "32", MorePermissive, "session.max_inflight is auto, which sends up to 1000 at once"),
-    ("mqtt.max_awaiting_rel", "100", MorePermissive, "session.receive_maximum is 256, and counts QoS 1 too"),
     ("mqtt.await_rel_timeout", "300s", MorePermissive, "a QoS 2 message waits for its PUBREL until the session ends"),
     ("mqtt.session_expiry_interval", "2h", MorePermissive, "sessions of 3.x clients stay: see session.expiry_max"),
-    ("mqtt.idle_timeout", "15s", MorePermissive, "session.connect_timeout is 1m, including the handshakes"),
     ("mqtt.max_topic_levels", "128", MorePermissive, "only subscriptions are limited"),
-    ("mqtt.max_topic_alias", "65535", Different, "session.topic_alias_maximum is 32"),
     ("mqtt.max_subscriptions", "infinity", Different, "listeners.*.max_subscriptions is 50000"),
     ("mqtt.strict_mode", "false", Different, "malformed packets, such as those with invalid UTF-8, are refused"),
     ("force_shutdown.enable", "true", MorePermissive, SHUTDOWN_EFFECT),

@@ -12,6 +12,8 @@ use crate::import::report::ImportOutcome::{MorePermissive, Skipped, Unchanged};
 
 /// The start of a key that each listener has.
 const ANY_LISTENER: &str = "listeners.*.";
+/// Why a top-level setting has no effect in EMQX.
+pub const OVERRIDDEN_REASON: &str = "the zone of every listener overrides it";
 
 /// The listeners to which the settings of a section apply.
 struct SettingScope<'a> {
