@@ -310,3 +310,26 @@ async fn queue_gets_room_for_the_messages_that_emqx_kept() {
         import.assert_reported("DIFFERENT", &[effect]);
     }
 }
+
+#[tokio::test]
+async fn delayed_topics_that_only_emqx_accepts_are_reported() {
+    let effects = ["will has a $delayed/ topic cannot connect", "$delayed/UNIX_TIME/… is refused"];
+    EmqxImport::run("").await.assert_reported("DIFFERENT", &effects);
+    let import = EmqxImport::run("delayed.enable = false").await;
+    assert!(!import.report.contains("UNIX_TIME"), "{}", import.report);
+}
+
+#[tokio::test]
+async fn every_connect_rate_is_reported_as_refusing_clients() {
+    for key in [
+        "listeners.tcp.default.max_conn_rate",
+        "listeners.tcp.default.limiter.connection.rate",
+        "limiter.max_conn_rate",
+        "limiter.connection.rate",
+        "mqtt.limiter.max_conn_rate",
+        "zones.plant.mqtt.limiter.max_conn_rate",
+    ] {
+        let import = EmqxImport::run(&format!("{key} = 10\nlisteners.ws.default.zone = plant")).await;
+        import.assert_reported("DIFFERENT", &[key, "connect_rate = 10: clients above this rate are refused"]);
+    }
+}

@@ -97,7 +97,25 @@ pub fn duration(text: &str, range_ms: RangeInclusive<u64>) -> Option<ConvertedVa
     Some(clamp_duration(parse_limit(text, parse_duration_ms)?, range_ms))
 }
 
-/// Converts a rate of messages or connections.
+/// Converts `delayed.enable`.
+pub fn delayed_publishing(text: &str) -> Option<ConvertedValue> {
+    let converted = flag(text)?;
+    if text == "false" {
+        return Some(converted);
+    }
+    let difference = "a client whose will has a $delayed/ topic cannot connect, and $delayed/UNIX_TIME/… is refused, \
+                      like any delay above delayed.max_delay";
+    Some(converted.with_difference(Different, difference))
+}
+
+/// Converts a rate of connections, above which EMQX lets clients wait.
+pub fn connect_rate(text: &str) -> Option<ConvertedValue> {
+    let difference = "clients above this rate are refused and must retry, whereas EMQX 5.8 lets them wait. \
+                      Only TLS handshakes wait, for up to half of session.connect_timeout";
+    Some(rate(text)?.with_difference(Different, difference))
+}
+
+/// Converts a rate of messages.
 pub fn rate(text: &str) -> Option<ConvertedValue> {
     per_second(text, 1, integer_value)
 }

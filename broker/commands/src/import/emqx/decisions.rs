@@ -23,7 +23,7 @@ pub const WEBSOCKET_IDLE_EFFECT: &str = "only its keep alive disconnects an idle
 pub const LISTENER_DECISIONS: &[Decision] = &[
     Decision::map("max_connections", "listeners.*.max_connections", |text| convert::count(text, 1..=10_000_000)),
     // Rates. The short names replace the older ones below `limiter`.
-    Decision::map("max_conn_rate limiter.connection.rate", "listeners.*.connect_rate", convert::rate)
+    Decision::map("max_conn_rate limiter.connection.rate", "listeners.*.connect_rate", convert::connect_rate)
         .unless("infinity"),
     Decision::map(
         "messages_rate limiter.client.{messages,message_in}.rate",
@@ -187,7 +187,7 @@ pub const ZONE_DECISIONS: &[Decision] = &[
          durable_sessions.{subscription,disconnected_session}_count_refresh_interval",
     ),
     // Rates of all clients together, from EMQX 5.9 on.
-    Decision::map("mqtt.limiter.max_conn_rate", "node.connect_rate", convert::rate).unless("infinity"),
+    Decision::map("mqtt.limiter.max_conn_rate", "node.connect_rate", convert::connect_rate).unless("infinity"),
     Decision::map("mqtt.limiter.messages_rate", "node.publish_rate", convert::rate).unless("infinity"),
     Decision::map("mqtt.limiter.bytes_rate", "node.publish_byte_rate", convert::byte_rate).unless("infinity"),
     Decision::allows_more("mqtt.limiter.{max_conn,messages,bytes}_burst", BURST_EFFECT).unless("0"),
@@ -223,7 +223,8 @@ pub const IGNORED_IN_ZONE_DECISIONS: &[Decision] = &[Decision::left_out(
 /// The settings that only take effect at the top level.
 pub const NODE_DECISIONS: &[Decision] = &[
     // Rates of a node. The short names replace the older ones.
-    Decision::map("limiter.{max_conn_rate,connection.rate}", "node.connect_rate", convert::rate).unless("infinity"),
+    Decision::map("limiter.{max_conn_rate,connection.rate}", "node.connect_rate", convert::connect_rate)
+        .unless("infinity"),
     Decision::map("limiter.{messages_rate,messages.rate,message_in.rate}", "node.publish_rate", convert::rate)
         .unless("infinity"),
     Decision::map("limiter.{bytes_rate,bytes.rate,bytes_in.rate}", "node.publish_byte_rate", convert::byte_rate)
@@ -270,7 +271,7 @@ pub const NODE_DECISIONS: &[Decision] = &[
          retainer.flow_control.{batch_read_number,batch_deliver_number}",
     ),
     // Delayed messages.
-    Decision::map("delayed.enable", "listeners.*.delayed_publishing", convert::flag),
+    Decision::map("delayed.enable", "listeners.*.delayed_publishing", convert::delayed_publishing),
     Decision::differs("delayed.enable", "rules are checked against the whole topic, including $delayed/SECONDS/")
         .unless("true"),
     Decision::map("delayed.max_delayed_messages", "delayed.max_messages", |text| {
