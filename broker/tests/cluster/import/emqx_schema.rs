@@ -333,3 +333,32 @@ async fn every_connect_rate_is_reported_as_refusing_clients() {
         import.assert_reported("DIFFERENT", &[key, "connect_rate = 10: clients above this rate are refused"]);
     }
 }
+
+#[tokio::test]
+async fn setting_allows_more_only_if_it_was_in_effect_on_a_listener() {
+    for (settings, subject, was_in_effect) in [
+        ("flapping_detect.max_count = 3", "flapping_detect.max_count", false),
+        ("flapping_detect.max_count = 3, zones.default.flapping_detect.enable = true", "max_count", true),
+        ("flapping_detect.enable = true, zones.default.flapping_detect.max_count = 3", "max_count", true),
+        ("force_shutdown.max_heap_size = 1MB", "max_heap_size", true),
+        ("force_shutdown.enable = false, zones.default.force_shutdown.max_heap_size = 1MB", "max_heap_size", false),
+        ("listeners.ws.default.websocket.check_origins = a", "check_origins", false),
+        ("mqtt.wildcard_subscription = false, zones.default.mqtt.wildcard_subscription = true", "wildcard", false),
+        (
+            "mqtt.wildcard_subscription = false, zones.a.mqtt.wildcard_subscription = true, listeners.ws.default.zone = a",
+            "wildcard",
+            true,
+        ),
+    ] {
+        let report = EmqxImport::run(settings).await.report;
+        assert_eq!(section_under(&report, ALLOWS_MORE).contains(subject), was_in_effect, "{settings}\n{report}");
+    }
+}
+
+#[tokio::test]
+async fn name_from_certificate_is_reported_if_no_listener_asks_for_one() {
+    for section in ["mqtt", "zones.default.mqtt", "listeners.tcp.default"] {
+        let import = EmqxImport::run(&format!("{section}.peer_cert_as_username = cn")).await;
+        import.assert_reported("LEFT OUT", &[&format!("{section}.peer_cert_as_username it applies to no listener")]);
+    }
+}

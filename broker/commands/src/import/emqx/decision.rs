@@ -1,6 +1,7 @@
 //! The form of an entry in the tables of `decisions`.
 
 use super::convert::ConvertedValue;
+use super::section::HoconSection;
 use crate::import::report::ImportOutcome;
 
 /// Converts an EMQX value, or returns `None` if it cannot be read.
@@ -13,8 +14,30 @@ pub struct Decision {
     pub action: DecisionAction,
     /// The value with which EMQX behaves as Rollcall does by default, so that the action is not needed.
     neutral_value: Option<&'static str>,
-    /// The path of a flag that leaves these settings without effect in EMQX if it is false.
-    pub switch: Option<&'static str>,
+    pub switch: Option<Switch>,
+}
+
+/// A flag that leaves a decision's settings without effect in EMQX if it is false.
+#[derive(Clone, Copy)]
+pub struct Switch {
+    path: &'static str,
+    is_on_by_default: bool,
+}
+
+impl Switch {
+    pub const fn on_by_default(path: &'static str) -> Self {
+        Self { path, is_on_by_default: true }
+    }
+
+    pub const fn off_by_default(path: &'static str) -> Self {
+        Self { path, is_on_by_default: false }
+    }
+
+    /// Returns the flag from the first of `sections` that has it. An unreadable value counts as on.
+    pub fn is_on<'a>(self, sections: impl IntoIterator<Item = &'a HoconSection>) -> bool {
+        let section = sections.into_iter().find(|section| section.contains(self.path));
+        section.map_or(self.is_on_by_default, |section| section.peek(self.path) != Some("false"))
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -61,7 +84,7 @@ impl Decision {
         self
     }
 
-    pub const fn switched_by(mut self, switch: &'static str) -> Self {
+    pub const fn switched_by(mut self, switch: Switch) -> Self {
         self.switch = Some(switch);
         self
     }

@@ -6,7 +6,7 @@
 //! The tests of the import keep a list of EMQX's keys, and fail if one is unknown.
 
 use super::convert;
-use super::decision::Decision;
+use super::decision::{Decision, Switch};
 use crate::import::report::ImportOutcome::{Different, MorePermissive};
 
 const BURST_EFFECT: &str = "the burst cannot be set apart from the rate";
@@ -64,7 +64,7 @@ pub const LISTENER_DECISIONS: &[Decision] = &[
     Decision::allows_more("proxy_protocol_timeout", HANDSHAKE_EFFECT),
     Decision::map("tcp_options.keepalive", "listeners.*.tcp_keepalive", convert::tcp_keepalive),
     Decision::allows_more("tcp_options.{send_timeout,send_timeout_close}", SEND_TIMEOUT_EFFECT)
-        .switched_by("tcp_options.send_timeout_close"),
+        .switched_by(Switch::on_by_default("tcp_options.send_timeout_close")),
     Decision::differs("tcp_options.nodelay", "TCP_NODELAY is always on").unless("true"),
     Decision::tuning("acceptors tcp_options.{active_n,backlog,recbuf,sndbuf,buffer,high_watermark,nolinger,reuseaddr}"),
     // TLS.
@@ -88,7 +88,7 @@ pub const LISTENER_DECISIONS: &[Decision] = &[
         "ssl_options.ocsp.{enable_ocsp_stapling,responder_url,issuer_pem,refresh_interval,refresh_http_timeout}",
         "there is no OCSP stapling, so a client that requires it cannot connect",
     )
-    .switched_by("ssl_options.ocsp.enable_ocsp_stapling"),
+    .switched_by(Switch::off_by_default("ssl_options.ocsp.enable_ocsp_stapling")),
     Decision::differs("ssl_options.{client_renegotiation,secure_renegotiate}", "TLS is never renegotiated")
         .unless("false"),
     Decision::tuning("ssl_options.{cacerts,dhfile,honor_cipher_order,log_level,hibernate_after,gc_after_handshake}"),
@@ -98,14 +98,14 @@ pub const LISTENER_DECISIONS: &[Decision] = &[
     Decision::allows_more("websocket.max_frame_size", "it is not applied: set the listener's max_packet_size")
         .unless("infinity"),
     Decision::allows_more("websocket.{check_origin_enable,check_origins,allow_origin_absence}", ORIGIN_EFFECT)
-        .switched_by("websocket.check_origin_enable"),
+        .switched_by(Switch::off_by_default("websocket.check_origin_enable")),
     Decision::differs(
         "websocket.{supported_subprotocols,fail_if_no_subprotocol}",
         "a client must ask for the subprotocol mqtt or mqttv3.1",
     )
     .unless("true"),
     Decision::left_out("websocket.{compress,deflate_opts}", "frames are not compressed")
-        .switched_by("websocket.compress"),
+        .switched_by(Switch::off_by_default("websocket.compress")),
     Decision::left_out("websocket.{proxy_address_header,proxy_port_header}", "this header is not read"),
     Decision::tuning("websocket.{mqtt_piggyback,validate_utf8}"),
 ];
@@ -180,7 +180,7 @@ pub const ZONE_DECISIONS: &[Decision] = &[
     Decision::differs("durable_sessions.enable", "persistent sessions are always stored").unless("true"),
     Decision::differs("durable_sessions.force_persistence", "only persistent sessions are stored").unless("false"),
     Decision::allows_more("durable_sessions.message_retention_period", "queued messages stay as long as their session")
-        .switched_by("durable_sessions.enable"),
+        .switched_by(Switch::off_by_default("durable_sessions.enable")),
     Decision::tuning(
         "durable_sessions.{batch_size,idle_poll_interval,heartbeat_interval,renew_streams_interval} \
          durable_sessions.{session_gc_interval,session_gc_batch_size} \
@@ -193,17 +193,17 @@ pub const ZONE_DECISIONS: &[Decision] = &[
     Decision::allows_more("mqtt.limiter.{max_conn,messages,bytes}_burst", BURST_EFFECT).unless("0"),
     // Protection of the broker.
     Decision::allows_more("flapping_detect.{enable,window_time,max_count,ban_time}", FLAPPING_EFFECT)
-        .switched_by("flapping_detect.enable"),
+        .switched_by(Switch::off_by_default("flapping_detect.enable")),
     Decision::allows_more(
         "force_shutdown.{enable,max_mailbox_size,max_message_queue_len,max_heap_size}",
         SHUTDOWN_EFFECT,
     )
-    .switched_by("force_shutdown.enable"),
+    .switched_by(Switch::on_by_default("force_shutdown.enable")),
     Decision::allows_more(
         "overload_protection.{enable,backoff_new_conn}",
         "a busy node still accepts connections: set node.connect_rate",
     )
-    .switched_by("overload_protection.enable"),
+    .switched_by(Switch::off_by_default("overload_protection.enable")),
     Decision::tuning(
         "overload_protection.{backoff_delay,backoff_gc,backoff_hibernation} force_gc.{enable,count,bytes}",
     ),

@@ -2,6 +2,8 @@
 //!
 //! A listener for which that is impossible refuses all clients, because they could otherwise choose their own names.
 
+use std::collections::BTreeSet;
+
 use super::listeners::ImportedListener;
 use super::section::HoconSection;
 use crate::import::plan::ImportPlan;
@@ -11,6 +13,7 @@ const USERNAME_KEY: &str = "peer_cert_as_username";
 const CLIENT_ID_KEY: &str = "peer_cert_as_clientid";
 const OVERRIDE_KEY: &str = "clientid_override";
 const USERNAME_AS_CLIENT_ID_KEY: &str = "use_username_as_clientid";
+const OFF_VALUES: [&str; 2] = ["disabled", "false"];
 /// These keys may stand in the section `mqtt`, in that of a zone, or in a listener.
 pub const IDENTITY_KEYS: [&str; 4] = [USERNAME_KEY, CLIENT_ID_KEY, OVERRIDE_KEY, USERNAME_AS_CLIENT_ID_KEY];
 
@@ -27,7 +30,7 @@ impl<'a> IdentitySetting<'a> {
         let own = own.map(|(_, path, value)| IdentitySetting { path: path.clone(), value });
         let paths = [format!("zones.{}.mqtt.{key}", listener.zone), format!("mqtt.{key}")];
         let inherited = paths.into_iter().find_map(|path| Some(IdentitySetting { value: config.peek(&path)?, path }));
-        own.or(inherited).filter(|setting| !["disabled", "false"].contains(&setting.value))
+        own.or(inherited).filter(|setting| !OFF_VALUES.contains(&setting.value))
     }
 }
 
@@ -35,22 +38,42 @@ pub fn translate(config: &mut HoconSection, listeners: &[ImportedListener], plan
     for listener in listeners {
         translate_listener(config, listener, plan);
     }
-    let has_certificates = listeners.iter().any(|listener| listener.verifies_peer || listener.is_proxied);
+    for key in [USERNAME_KEY, CLIENT_ID_KEY] {
+        report_unused_certificate_settings(config, listeners, key, plan);
+    }
     for key in IDENTITY_KEYS {
         for listener in listeners {
             config.take_text(&format!("zones.{}.mqtt.{key}", listener.zone));
         }
-        let is_on = config.take_text(&format!("mqtt.{key}")).is_some_and(|value| value != "disabled");
-        if is_on && !has_certificates && [USERNAME_KEY, CLIENT_ID_KEY].contains(&key) {
-            plan.note(Skipped, format!("mqtt.{key}"), "no listener asks for certificates");
-        }
+        config.take_text(&format!("mqtt.{key}"));
+    }
+}
+
+/// Reports each place where `key` is turned on, but applies to no listener that has client certificates.
+fn report_unused_certificate_settings(
+    config: &HoconSection,
+    listeners: &[ImportedListener],
+    key: &str,
+    plan: &mut ImportPlan,
+) {
+    let path_for = |listener| IdentitySetting::find(config, listener, key).map(|setting| setting.path);
+    let mut unused: BTreeSet<_> = listeners.iter().filter_map(path_for).collect();
+    let top_level = format!("mqtt.{key}");
+    if config.peek(&top_level).is_some_and(|value| !OFF_VALUES.contains(&value)) {
+        unused.insert(top_level);
+    }
+    for path in listeners.iter().filter(|listener| listener.has_certificates()).filter_map(path_for) {
+        unused.remove(&path);
+    }
+    for path in unused {
+        plan.note(Skipped, path, "it applies to no listener that asks for certificates");
     }
 }
 
 fn translate_listener(config: &HoconSection, listener: &ImportedListener, plan: &mut ImportPlan) {
     let name = &listener.name;
     let key = |leaf: &str| format!("listeners.{name}.{leaf}");
-    let has_certificates = listener.verifies_peer || listener.is_proxied;
+    let has_certificates = listener.has_certificates();
     let username = IdentitySetting::find(config, listener, USERNAME_KEY).filter(|_| has_certificates);
     if let Some(IdentitySetting { path, value }) = &username {
         match (*value, listener.verifies_peer) {

@@ -27,6 +27,13 @@ pub struct ImportedListener {
     pub options: HoconSection,
 }
 
+impl ImportedListener {
+    /// Returns whether it can learn a client's certificate, from the handshake or from a proxy.
+    pub fn has_certificates(&self) -> bool {
+        self.verifies_peer || self.is_proxied
+    }
+}
+
 /// Adds every supported listener to the plan, and reports the others as skipped.
 pub fn translate(
     listeners: HoconSection,

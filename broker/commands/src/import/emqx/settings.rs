@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::convert::ConvertedValue;
-use super::decision::{Converter, Decision, DecisionAction};
+use super::decision::{Converter, Decision, DecisionAction, Switch};
 use super::decisions::{IGNORED_IN_ZONE_DECISIONS, LISTENER_DECISIONS, NODE_DECISIONS, ZONE_DECISIONS};
 use super::listeners::ImportedListener;
 use super::section::HoconSection;
@@ -20,6 +20,19 @@ struct SettingScope<'a> {
     listeners: Vec<&'a str>,
     /// Whether the section applies to all clients, so that it can set the keys that listeners share.
     is_global: bool,
+    level: SettingLevel<'a>,
+}
+
+/// Where a section stands in EMQX's configuration, with the sections that it inherits from or that override it.
+enum SettingLevel<'a> {
+    Listener,
+    Zone {
+        top_level: &'a HoconSection,
+    },
+    /// `zones` has the zone of each listener.
+    Top {
+        zones: Vec<HoconSection>,
+    },
 }
 
 struct SettingsTranslator<'a> {
@@ -32,14 +45,17 @@ struct SettingsTranslator<'a> {
 pub fn translate(mut config: HoconSection, listeners: &[ImportedListener], plan: &mut ImportPlan) {
     let mut translator = SettingsTranslator { plan, decided_by: BTreeMap::new() };
     for listener in listeners {
-        let scope = SettingScope { listeners: vec![listener.name.as_str()], is_global: false };
+        let scope =
+            SettingScope { listeners: vec![listener.name.as_str()], is_global: false, level: SettingLevel::Listener };
         translator.translate_section(listener.options.clone(), &[LISTENER_DECISIONS], &scope);
     }
+    let zones = listeners.iter().map(|listener| config.peek_section(&format!("zones.{}", listener.zone))).collect();
     for (name, zone) in config.take_object("zones").into_children() {
         let members = listeners.iter().filter(|listener| listener.zone == name);
         let members: Vec<_> = members.map(|listener| listener.name.as_str()).collect();
         if !members.is_empty() {
-            let scope = SettingScope { is_global: members.len() == listeners.len(), listeners: members };
+            let level = SettingLevel::Zone { top_level: &config };
+            let scope = SettingScope { is_global: members.len() == listeners.len(), listeners: members, level };
             translator.translate_section(zone, &[ZONE_DECISIONS, IGNORED_IN_ZONE_DECISIONS], &scope);
         } else if !zone.is_empty() {
             let subject = format!("{zone}: {}", zone.summarize_names());
@@ -51,7 +67,7 @@ pub fn translate(mut config: HoconSection, listeners: &[ImportedListener], plan:
         }
     }
     let all = listeners.iter().map(|listener| listener.name.as_str()).collect();
-    let scope = SettingScope { listeners: all, is_global: true };
+    let scope = SettingScope { listeners: all, is_global: true, level: SettingLevel::Top { zones } };
     translator.translate_section(config, &[ZONE_DECISIONS, NODE_DECISIONS], &scope);
 }
 
@@ -62,9 +78,15 @@ impl SettingsTranslator<'_> {
         let mut reported = BTreeSet::new();
         let mut tuning = Vec::new();
         for decision in tables.iter().copied().flatten() {
-            let is_switched_off = decision.switch.is_some_and(|switch| section.peek(switch) == Some("false"));
             for path in decision.paths().into_iter().filter(|path| section.contains(path)) {
                 let setting = section.peek_section(&path);
+                // A mapped setting has its own rules of precedence, in `map`.
+                if matches!(decision.action, DecisionAction::Report { .. }) && scope.level.is_overridden(&path) {
+                    self.plan.note(Skipped, setting, OVERRIDDEN_REASON);
+                    reported.insert(path);
+                    continue;
+                }
+                let is_switched_off = decision.switch.is_some_and(|switch| !scope.level.is_on(switch, &section, &path));
                 if is_switched_off || setting.as_text().is_some_and(|value| decision.is_neutral(value)) {
                     self.keep_default(&setting, decision.action, scope);
                     neutral.insert(path);
@@ -177,6 +199,31 @@ impl SettingsTranslator<'_> {
                 setting,
                 format!("its value is not valid for {key}, which keeps its default"),
             );
+        }
+    }
+}
+
+impl SettingLevel<'_> {
+    /// Returns whether the setting at `path` applies to no listener, because each one's zone has its own.
+    fn is_overridden(&self, path: &str) -> bool {
+        match self {
+            SettingLevel::Listener | SettingLevel::Zone { .. } => false,
+            SettingLevel::Top { zones } => {
+                let is_zone_setting = ZONE_DECISIONS.iter().flat_map(Decision::paths).any(|known| known == path);
+                is_zone_setting && !zones.is_empty() && zones.iter().all(|zone| zone.contains(path))
+            }
+        }
+    }
+
+    /// Returns whether `switch` is on for any listener to which the setting at `path` in `section` applies.
+    fn is_on(&self, switch: Switch, section: &HoconSection, path: &str) -> bool {
+        match self {
+            SettingLevel::Listener => switch.is_on([section]),
+            SettingLevel::Zone { top_level } => switch.is_on([section, *top_level]),
+            SettingLevel::Top { zones } if zones.is_empty() => switch.is_on([section]),
+            SettingLevel::Top { zones } => {
+                zones.iter().any(|zone| !zone.contains(path) && switch.is_on([zone, section]))
+            }
         }
     }
 }
