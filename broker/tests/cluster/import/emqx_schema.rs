@@ -362,3 +362,18 @@ async fn name_from_certificate_is_reported_if_no_listener_asks_for_one() {
         import.assert_reported("LEFT OUT", &[&format!("{section}.peer_cert_as_username it applies to no listener")]);
     }
 }
+
+#[tokio::test]
+async fn rule_for_a_share_group_is_left_out() {
+    for action in ["subscribe", "publish", "all"] {
+        let rules = format!(r#"{{deny, all, {action}, [\"$share/#\", {{eq, \"$share/g/a\"}}]}}."#);
+        let import = EmqxImport::run(&format!(r#"authorization.sources = [{{type = file, rules = "{rules}"}}]"#)).await;
+        import.assert_reported("TAKEN OVER", &["(file) policies: 0"]);
+        if action != "publish" {
+            import.assert_reported("LEFT OUT", &["$share/# has never matched", "$share/g/a has never matched"]);
+        }
+        if action != "subscribe" {
+            import.assert_reported(ALLOWS_MORE, &["cannot name $share/# as the topic of a publish"]);
+        }
+    }
+}

@@ -2,18 +2,19 @@
 
 use rollcall_access::PolicyEffect;
 use rollcall_access::emqx::RuleTopics;
+use rollcall_proto::topic::SHARE_PREFIX;
 use serde_json::{Value, json};
 
 use super::term::ErlangTerm;
 use crate::import::plan::{ImportPlan, exact_match, merge_objects};
-use crate::import::report::ImportOutcome::{Different, Skipped};
+use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped};
 
 /// Maximum number of policies into which one `and` condition may expand.
 const MAX_COMBINATIONS: usize = 1_000;
 
 /// The prefix that EMQX removes from every topic and filter before it checks the rules.
 const DELAYED_PREFIX: &str = "$delayed/";
-/// The prefixes that EMQX removes from a subscription's filter before it checks the rules.
+/// The prefixes that EMQX removes from a subscription's filter before it checks the rules, besides `$share/GROUP/`.
 const SUBSCRIPTION_PREFIXES: [&str; 2] = ["$queue/", "$exclusive/"];
 
 /// The state of translating one ACL rule.
@@ -143,6 +144,15 @@ impl RuleTranslator {
             let reason = "EMQX checks only the topic after that prefix, so write the rule for that topic";
             if filter.starts_with(DELAYED_PREFIX) {
                 plan.note(Skipped, subject, format!("{filter} has never matched: {reason}"));
+            } else if filter.starts_with(SHARE_PREFIX) {
+                // In a policy, this prefix names a group. It cannot be kept for publishes, as the other prefixes are.
+                if has_action("sub") {
+                    plan.note(Skipped, subject, format!("{filter} has never matched a subscription: {reason}"));
+                }
+                if has_action("pub") {
+                    let outcome = if self.is_deny { MorePermissive } else { Skipped };
+                    plan.note(outcome, subject, format!("a policy cannot name {filter} as the topic of a publish"));
+                }
             } else if has_action("sub") && SUBSCRIPTION_PREFIXES.iter().any(|prefix| filter.starts_with(prefix)) {
                 plan.note(Skipped, subject, format!("{filter} has never matched a subscription: {reason}"));
                 publish_only.extend(has_action("pub").then_some(topic));
