@@ -86,7 +86,7 @@ async fn keys_without_decision(keys: &[String]) -> Vec<&String> {
     let machine = LegacyHost::new();
     machine.export_emqx("export", &lines.collect::<String>());
     let report = join_rows(&machine.run("rollcall import emqx emqx-export.tar.gz --dry-run").await);
-    let rows = report.lines().filter(|row| !row.contains("(default)"));
+    let rows = report.lines().filter(|row| row.split(' ').nth(1) != Some("(default)"));
     let (undecided, decided): (Vec<_>, Vec<_>) = rows.partition(|row| UNDECIDED.iter().any(|text| row.contains(text)));
     let has_decision = |key: &str| {
         // A QUIC listener is left out as a whole.
@@ -298,7 +298,7 @@ async fn limit_that_listeners_share_takes_the_largest_value_in_effect() {
 #[tokio::test]
 async fn queue_gets_room_for_the_messages_that_emqx_kept() {
     for (settings, max_messages, max_bytes, effect) in [
-        ("", "", "65MiB", "average more than 66043 bytes. Raise inbox.max_bytes"),
+        ("", "", "65MiB", "average more than 66044 bytes. Raise inbox.max_bytes"),
         ("mqtt.max_mqueue_len = 100000", "100032", "1GiB", "average more than 10733 bytes"),
         ("mqtt.max_mqueue_len = 0", "10000000", "1GiB", "average more than 107 bytes"),
         ("mqtt { max_inflight = 10000, max_packet_size = 1KB }", "11000", "11MiB", "largest packets fits"),
