@@ -51,6 +51,7 @@ pub fn test_config(route_lease: Duration) -> ClusterNodeConfig {
         retained_limits: RetainedLimits { max_messages: 1 << 20, max_bytes: 1 << 30 },
         delayed_limits: DelayedLimits { max_messages: 1 << 20, max_bytes: 1 << 30 },
         max_delay: Duration::from_secs(3_600),
+        max_delayed_publish_rate: 4_000,
         peers: Vec::new(),
         host_id: None,
         rpc_bind: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),

@@ -88,6 +88,11 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
         signals: "`rollcall_delayed_messages`, `rollcall_messages_dropped_total{reason=\"delay_refused\"}`, the log",
     },
     LimitEffect {
+        keys: &["delayed.max_publish_rate"],
+        effect: "Due messages are published late, in their order.",
+        signals: "`rollcall_delayed_published_total`",
+    },
+    LimitEffect {
         keys: &["disk.reserve"],
         effect: "The node's shard replicas pause, or `disk.low_space_action` applies if a majority needs them. A CONNECT \
                  with a will above 4 KiB is refused, and snapshots wait.",

@@ -114,6 +114,8 @@ pub struct ClusterNodeConfig {
     pub delayed_limits: DelayedLimits,
     /// `delayed.max_delay`.
     pub max_delay: Duration,
+    /// `delayed.max_publish_rate`, in messages per second.
+    pub max_delayed_publish_rate: u32,
     /// `inbox.max_memory`: how much memory message bodies may take before they are spilled to disk.
     pub inbox_memory_bytes: u64,
     /// `node.max_memory`, and how close the node is to it.

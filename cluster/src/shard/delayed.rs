@@ -7,7 +7,7 @@ use std::time::Duration;
 use rollcall_schema::shard::{AdvanceDelayed, shard_command};
 use rollcall_state::delayed::{DelayedId, DelayedMessage};
 use rollcall_state::inbox::BodyRef;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::outbox::{MAX_BATCH_BYTES, Outbox, pause_after_failure};
 use crate::consensus::error::ClusterError;
@@ -16,9 +16,11 @@ use crate::node::clock::next_tick;
 
 /// How often the first due time is checked. The shard's cleanup has the same ticks, so an idle node wakes up no more often.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How many messages are published between two commits. A backlog is worked off in such batches, which leaves room for other
-/// clients. With three commits of 10 ms for each batch, 4,000 messages a second are still published.
-const MAX_BATCH_MESSAGES: u32 = 128;
+/// The minimum time between two batches. Each gets as many messages as `delayed.max_publish_rate` allows for the time since the
+/// previous one. So batches are small and hardly delay other clients, and only grow where commits are slow.
+const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(5);
+/// With this many, a batch can take 100 ms before fewer than 1,000 messages a second are published.
+const MAX_BATCH_MESSAGES: u128 = 128;
 
 /// The task that publishes the delayed messages while this node leads their shard.
 pub(crate) struct DelayedTask {
@@ -49,10 +51,14 @@ impl DelayedTask {
     /// Claims, publishes and confirms batches until no message is due.
     async fn publish_due(&mut self) -> Result<(), ClusterError> {
         self.wait_for_previous_attempt().await?;
+        let rate = u128::from(self.outbox.shards.env.config.max_delayed_publish_rate);
+        let mut interval = MIN_BATCH_INTERVAL;
         loop {
+            let claimed_at = Instant::now();
+            let max_claimed = (rate * interval.as_micros() / 1_000_000).clamp(1, MAX_BATCH_MESSAGES) as u32;
             // The commit also brings the local replica up to date, in case this node has been deposed without knowing it.
             let published_up_to = self.published_up_to.map(Into::into);
-            let advance = AdvanceDelayed { published_up_to, max_claimed: MAX_BATCH_MESSAGES };
+            let advance = AdvanceDelayed { published_up_to, max_claimed };
             self.outbox.commit(shard_command::Kind::AdvanceDelayed(advance)).await?;
             let claimed = self.outbox.replica.shard().claimed_delayed();
             if claimed.is_empty() {
@@ -61,6 +67,8 @@ impl DelayedTask {
             let (messages, up_to) = self.load_messages(claimed)?;
             self.outbox.publish(|broker| broker.publish_delayed(messages)).await?;
             self.published_up_to = up_to;
+            sleep_until(claimed_at + MIN_BATCH_INTERVAL).await;
+            interval = claimed_at.elapsed();
         }
     }
 

@@ -66,6 +66,10 @@ config_section! {
         /// Like `max_messages`, in bytes. Any value is capped at an eighth of the disk.
         #[config(size(KIB, TIB), default = "1GiB")]
         pub max_bytes: u64,
+        /// Maximum due messages that are published per second. Further ones are late. With a higher value, a burst of them
+        /// ends sooner, but delays other clients more.
+        #[config(integer(1_000, 20_000), default = "4000")]
+        pub max_publish_rate: u32,
     }
 }
 

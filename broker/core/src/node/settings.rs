@@ -80,6 +80,7 @@ pub(super) fn cluster_config(config: &Config) -> rollcall_cluster::ClusterNodeCo
             max_bytes: config.delayed.max_bytes,
         },
         max_delay: config.delayed.max_delay,
+        max_delayed_publish_rate: config.delayed.max_publish_rate,
         disk_reserve_bytes: config.disk.reserve,
         disk_stall_timeout: config.disk.stall_timeout,
         scrub_bytes_per_second: config.disk.scrub_rate,

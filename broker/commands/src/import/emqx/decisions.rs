@@ -276,7 +276,8 @@ pub const NODE_DECISIONS: &[Decision] = &[
         .unless("true"),
     Decision::map("delayed.max_delayed_messages", "delayed.max_messages", |text| {
         let converted = convert::count_or_unlimited(text, 1..=1_000_000_000)?;
-        Some(converted.with_difference(Different, "for the whole cluster, and delayed.max_bytes also applies"))
+        let effect = "for the whole cluster, and delayed.max_bytes also applies; one client gets seven eighths of each";
+        Some(converted.with_difference(Different, effect))
     }),
     // Routing and shared subscriptions.
     Decision::map("{mqtt,broker}.shared_subscription_strategy", "shared.strategy", convert::shared_strategy),
