@@ -1169,6 +1169,7 @@ export interface paths {
             parameters: {
                 query?: {
                     filter?: string;
+                    tenant?: string;
                     limit?: number;
                     cursor?: string;
                 };
@@ -1211,6 +1212,41 @@ export interface paths {
                     content: {
                         "application/json": components["schemas"]["CancelDelayedResponse"];
                     };
+                };
+            };
+        };
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/delayed/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        delete: {
+            parameters: {
+                query?: never;
+                header?: never;
+                path: {
+                    id: string;
+                };
+                cookie?: never;
+            };
+            requestBody?: never;
+            responses: {
+                /** @description The message will not be published */
+                204: {
+                    headers: {
+                        [name: string]: unknown;
+                    };
+                    content?: never;
                 };
             };
         };
@@ -5028,6 +5064,7 @@ export interface paths {
                     cursor?: string;
                     search?: string;
                     tenant?: string;
+                    never_connected?: boolean;
                 };
                 header?: never;
                 path?: never;
@@ -5281,7 +5318,7 @@ export interface components {
          * @description The kind of problem that a cluster warning reports, from the most severe to the least.
          * @enum {string}
          */
-        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "shard_without_room" | "memory_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_lagging" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "forgotten_sessions" | "disallowed_topic" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "files_near_limit" | "disk_filling" | "disk_too_small" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "settings_differ" | "drift" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "name_spelling" | "too_few_shards";
+        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "shard_without_room" | "memory_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_lagging" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "forgotten_sessions" | "prefix_off" | "disallowed_topic" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "delayed_near_limit" | "files_near_limit" | "disk_filling" | "disk_too_small" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "settings_differ" | "drift" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "name_spelling" | "too_few_shards";
         /**
          * @description The authorization decision if no policy matches.
          * @enum {string}
@@ -5495,6 +5532,21 @@ export interface components {
             /** @description The firmware version to upgrade to. */
             version: string;
         };
+        /** @description The result of cancelling the delayed messages that match a filter. */
+        CancelDelayedResponse: {
+            /**
+             * Format: int64
+             * @description How many messages were cancelled. None of them will be published.
+             */
+            cancelled: number;
+            /** @description Null if all messages were scanned. Otherwise repeat the request with it as `cursor`: one works for up to 10 seconds. */
+            next?: string | null;
+            /**
+             * Format: int64
+             * @description How many messages matched, but were already being published. They are not cancelled.
+             */
+            too_late: number;
+        };
         /** @description A message that has been removed from its queue. */
         CancelledMessage: {
             /**
@@ -5618,34 +5670,6 @@ export interface components {
             cleared: number;
             /** @description Whether matching messages may remain. One request clears messages for up to 10 seconds. */
             more: boolean;
-        };
-        CancelDelayedResponse: {
-            cancelled: number;
-            next?: string | null;
-        };
-        DelayedMessageList: {
-            items: components["schemas"]["DelayedMessageView"][];
-            next?: string | null;
-            total_bytes: number;
-            total_messages: number;
-        };
-        DelayedMessageView: {
-            delay: number;
-            due_at: number;
-            expiry?: number | null;
-            id: string;
-            retain: boolean;
-            /** @description The client that published the message. Null if it was published over HTTP. */
-            clientid?: string | null;
-            encoding: components["schemas"]["Encoding"];
-            /** @description The payload: as text if it is valid UTF-8, otherwise as Base64. */
-            payload: string;
-            properties?: null | components["schemas"]["Properties"];
-            /** Format: int32 */
-            qos: number;
-            /** @description The size of the whole payload, in bytes. */
-            size: number;
-            topic: string;
         };
         /**
          * @description Whether a TLS listener requests or requires client certificates.
@@ -6063,6 +6087,93 @@ export interface components {
          * @enum {string}
          */
         DeadLetterReasonName: "max_deliveries" | "rejected" | "session_ended" | "damaged";
+        /** @description A page of delayed messages, in the order in which they are due. */
+        DelayedMessageList: {
+            items: components["schemas"]["DelayedMessageView"][];
+            /**
+             * @description Send it as `cursor` to get the next page. Null on the last page. A page may be short or even empty, because one
+             *     request scans a limited number of messages.
+             */
+            next?: string | null;
+            /**
+             * Format: int64
+             * @description Their stored size, in bytes.
+             */
+            total_bytes: number;
+            /**
+             * Format: int64
+             * @description How many messages wait in the whole cluster.
+             */
+            total_messages: number;
+        };
+        /** @description A delayed message. Its topic is the one on which it will be published. */
+        DelayedMessageView: {
+            /** @description The client that published the message. Null if it was published over HTTP. */
+            clientid?: string | null;
+            encoding: components["schemas"]["Encoding"];
+            /** @description The payload: as text if it is valid UTF-8, otherwise as Base64. */
+            payload: string;
+            properties?: null | components["schemas"]["Properties"];
+            /** Format: int32 */
+            qos: number;
+            /** @description The size of the whole payload, in bytes. */
+            size: number;
+            topic: string;
+            /**
+             * Format: int32
+             * @description The delay that the publisher asked for, in seconds.
+             */
+            delay: number;
+            /**
+             * Format: int64
+             * @description When it is due, in milliseconds since the Unix epoch.
+             */
+            due_at: number;
+            /**
+             * Format: int64
+             * @description For how many seconds after it is due it stays valid. Null if it never expires.
+             */
+            expiry?: number | null;
+            /** @description Identifies the message, to cancel it. */
+            id: string;
+            /** @description Whether it will be retained. */
+            retain: boolean;
+        };
+        /** @description When and how a delayed message will be published. */
+        DelayedSchedule: {
+            /**
+             * Format: int32
+             * @description The delay that the publisher asked for, in seconds.
+             */
+            delay: number;
+            /**
+             * Format: int64
+             * @description When it is due, in milliseconds since the Unix epoch.
+             */
+            due_at: number;
+            /**
+             * Format: int64
+             * @description For how many seconds after it is due it stays valid. Null if it never expires.
+             */
+            expiry?: number | null;
+            /** @description Identifies the message, to cancel it. */
+            id: string;
+            /** @description Whether it will be retained. */
+            retain: boolean;
+        };
+        /** @description All delayed messages of the cluster, regardless of a filter. */
+        DelayedTotals: {
+            /**
+             * Format: int64
+             * @description Their stored size, in bytes.
+             */
+            total_bytes: number;
+            /**
+             * Format: int64
+             * @description How many messages wait in the whole cluster.
+             */
+            total_messages: number;
+        };
         /** @description A publish or a subscription that was denied. */
         DenialView: {
             action: components["schemas"]["Action"];
@@ -8012,7 +8123,7 @@ export interface components {
              * @description The `reason` label of `rollcall_messages_dropped_total`.
              * @enum {string}
              */
-            reason: "link_full" | "mailbox_full" | "client_slow" | "queue_full" | "inbox_full" | "offline" | "expired" | "too_large" | "no_member" | "forbidden" | "outdated" | "disk_low" | "retained_full" | "tenant_quota" | "publisher_closed" | "session_ended" | "cancelled" | "refused" | "damaged";
+            reason: "link_full" | "mailbox_full" | "client_slow" | "queue_full" | "inbox_full" | "offline" | "expired" | "too_large" | "no_member" | "forbidden" | "outdated" | "disk_low" | "retained_full" | "tenant_quota" | "publisher_closed" | "session_ended" | "cancelled" | "refused" | "damaged" | "delay_refused";
             /** @description The configuration key to change. Null if none would help. */
             setting?: string | null;
         };
@@ -8930,6 +9041,8 @@ export interface components {
         };
         /** @description What one request has deleted of a tenant. */
         TenantRemoval: {
+            /** Format: int64 */
+            delayed_messages: number;
             /** @description Users, policies, block rules and declared groups. */
             entries: number;
             /** @description Clients whose presence history was erased. */
@@ -9113,6 +9226,8 @@ export interface components {
         };
         /** @description A user that MQTT clients can authenticate as. */
         UserView: {
+            /** @description The configuration key of the users file that has the user. Only the list with `never_connected` includes such users. */
+            file?: string | null;
             /** @description The algorithm of the password hash, such as `argon2id` or `bcrypt`. */
             hash: string;
             /** @description Whether the user may also authenticate with SCRAM-SHA-256. */

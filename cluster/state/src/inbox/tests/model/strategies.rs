@@ -162,6 +162,7 @@ pub(super) fn to_command(naive: &NaiveShard, action: &ShardAction) -> shard_comm
         }
         ShardAction::Enqueue { targets: to, len, expires_in_ms, origin } => Kind::Enqueue(Enqueue {
             copy_as_of: 0,
+            is_accepted: false,
             message: message("t", &payload_of_len(len)),
             targets: resolve_inbox_targets(naive, to),
             expires_in_ms,
