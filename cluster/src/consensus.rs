@@ -32,4 +32,5 @@ pub(crate) mod raft;
 mod registration;
 pub(crate) mod roster_queue;
 pub(crate) mod snapshotter;
+pub(crate) mod transfer_gate;
 pub(crate) mod vote_guard;

@@ -37,6 +37,7 @@ use crate::consensus::raft::network::RaftGroupNetwork;
 use crate::consensus::raft::state_capture::StateCapture;
 use crate::consensus::raft::wire::{decode_vote, encode_vote};
 use crate::consensus::raft::{LogId, MemberInfo, Raft, RaftMetrics, TypeConfig, Vote};
+use crate::consensus::transfer_gate::TransferGate;
 use crate::consensus::vote_guard::{VoteGuard, are_contradictory};
 use crate::node::blocking::run_blocking;
 use crate::node::damage::DamageTracker;
@@ -75,6 +76,7 @@ pub(crate) struct RaftGroup {
     /// The term in which this node leads, or 0.
     leader_term: watch::Receiver<u64>,
     pub liveness: Arc<RaftGroupLiveness>,
+    pub transfer_gate: Arc<TransferGate>,
     pub heartbeat_acks: Arc<HeartbeatAcks>,
     catch_up_target: Arc<CatchUpTarget>,
     /// Held while the election switch is updated, so that an outdated decision cannot overwrite a newer one.
@@ -511,6 +513,7 @@ impl RaftGroups {
             state,
             capture,
             file_lock,
+            transfer_gate: Arc::new(TransferGate::new(liveness.clone(), leader_term.clone())),
             leader_term,
             liveness,
             heartbeat_acks,

@@ -85,6 +85,7 @@ impl NodeLifecycle {
             if group.leader_term().is_none() {
                 continue;
             }
+            let _closed = group.transfer_gate.close().await;
             let next = if group.group_id == GroupId::ROSTER {
                 self.leader_service.successor()
             } else {

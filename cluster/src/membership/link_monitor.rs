@@ -212,6 +212,7 @@ impl LinkMonitor {
         let successors = &peers - &verdict.unfit_leaders;
         let mut led = groups.all();
         led.retain(|group| is_unfit || group.group_id != GroupId::ROSTER);
+        let _closed = join_all(led.iter().map(|group| group.transfer_gate.close())).await;
         let transfers = join_all(led.iter().map(|group| transfer_leadership(group, &peers, &successors)));
         // A Raft instance that is waiting for the disk may never take the request.
         drop(timeout(config.route_lease / TICKS_PER_ROUTE_LEASE, transfers).await);

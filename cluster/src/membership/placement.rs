@@ -212,7 +212,8 @@ impl ShardManager {
         let outbox = Outbox { shards: shards.clone(), replica: replica.clone() };
         self.spawn_leader_task("shard receipts", group, ReceiptTask { outbox: outbox.clone() });
         if group.group_id == DELAYED_SHARD {
-            self.spawn_leader_task("delayed messages", group, DelayedTask { outbox, published_up_to: None });
+            let task = DelayedTask { outbox, transfer_gate: group.transfer_gate.clone(), published_up_to: None };
+            self.spawn_leader_task("delayed messages", group, task);
         }
         let roster = self.replica.clone();
         let proposals = self.proposals.clone();

@@ -2,6 +2,7 @@
 
 pub(crate) mod listing;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall_schema::shard::{AdvanceDelayed, shard_command};
@@ -12,6 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::outbox::{MAX_BATCH_BYTES, Outbox, pause_after_failure};
 use crate::consensus::error::ClusterError;
 use crate::consensus::leader_task::LeaderTask;
+use crate::consensus::transfer_gate::TransferGate;
 use crate::node::clock::next_tick;
 
 /// How often the first due time is checked. The shard's cleanup has the same ticks, so an idle node wakes up no more often.
@@ -25,6 +27,7 @@ const MAX_BATCH_MESSAGES: u128 = 128;
 /// The task that publishes the delayed messages while this node leads their shard.
 pub(crate) struct DelayedTask {
     pub outbox: Outbox,
+    pub transfer_gate: Arc<TransferGate>,
     /// The last message that this node has published. It outlasts a failed step, so that a retry repeats less.
     pub published_up_to: Option<DelayedId>,
 }
@@ -51,11 +54,17 @@ impl DelayedTask {
     /// Claims, publishes and confirms batches until no message is due.
     async fn publish_due(&mut self) -> Result<(), ClusterError> {
         self.wait_for_previous_attempt().await?;
+        // A planned transfer leaves no claim behind, so the next leader need not wait or repeat anything.
+        let Some(_working) = self.transfer_gate.try_enter() else {
+            next_tick(POLL_INTERVAL).await;
+            return Ok(());
+        };
         let rate = u128::from(self.outbox.shards.env.config.max_delayed_publish_rate);
         let mut interval = MIN_BATCH_INTERVAL;
         loop {
             let claimed_at = Instant::now();
-            let max_claimed = (rate * interval.as_micros() / 1_000_000).clamp(1, MAX_BATCH_MESSAGES) as u32;
+            let allowed_by_rate = (rate * interval.as_micros() / 1_000_000).clamp(1, MAX_BATCH_MESSAGES) as u32;
+            let max_claimed = if self.transfer_gate.is_closing() { 0 } else { allowed_by_rate };
             // The commit also brings the local replica up to date, in case this node has been deposed without knowing it.
             let published_up_to = self.published_up_to.map(Into::into);
             let advance = AdvanceDelayed { published_up_to, max_claimed };

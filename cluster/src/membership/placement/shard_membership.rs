@@ -214,6 +214,7 @@ impl ShardMembership {
 
     async fn transfer_leadership(&self, to: NodeId) {
         tracing::debug!(to = self.replica.node_name(to), "transferring shard leadership");
+        let _closed = self.group.transfer_gate.close().await;
         if let Err(error) = self.group.transfer_leader(to).await {
             tracing::warn!(%error, "failed to transfer leadership");
         }
