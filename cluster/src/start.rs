@@ -571,7 +571,8 @@ fn build_maintenance_task(
 fn spawn_catch_up(node: &ClusterComponents, shards: Arc<ShardRouter>) -> watch::Receiver<bool> {
     let (sender, caught_up) = watch::channel(false);
     let replica = node.replica.clone();
-    let started_at = node.downtime_clock.now();
+    let downtime_clock = node.downtime_clock.clone();
+    let started_at = downtime_clock.now();
     let max_wait = node.config.route_lease;
     let has_grace = node.config.presence.settings.grace_ms > 0;
     node.config.supervisor.spawn("catching up", async move {
@@ -581,7 +582,8 @@ fn spawn_catch_up(node: &ClusterComponents, shards: Arc<ShardRouter>) -> watch::
                     wait_for_presence_grace(&replica, max_wait).await;
                 }
             };
-            tokio::join!(shards.catch_up(), wait_for_downtime(&replica, started_at, max_wait), grace);
+            let downtime = wait_for_downtime(&replica, &downtime_clock, started_at, max_wait);
+            tokio::join!(shards.catch_up(), downtime, grace);
             sender.send_replace(true);
         }
     });

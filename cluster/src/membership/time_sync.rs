@@ -17,7 +17,9 @@ use crate::consensus::leader_service::LeaderService;
 use crate::consensus::peer_monitor::PeerMonitor;
 use crate::consensus::roster_queue::RosterClient;
 use crate::node::config::ClusterNodeConfig;
-use crate::node::downtime::{DowntimeClock, LOG_TIME_TOLERANCE_MS, median_offset_ms, quorum_time};
+use crate::node::downtime::{
+    DowntimeClock, LOG_TIME_TOLERANCE_MS, RUNNING_TOLERANCE_MS, median_offset_ms, quorum_time,
+};
 use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;
 
@@ -45,7 +47,8 @@ impl TimeSync {
         let others: Vec<_> = voters.iter().filter_map(|voter| self.peer_monitor.clock_offsets(*voter)).collect();
         let wall_offsets = others.iter().map(|clocks| clocks.wall_clock_ms).chain([0]);
         leader_service.cluster_clock().set_offset_ms(median_offset_ms(wall_offsets.collect()));
-        let time = if downtime_clock.has_undecided_downtime(clock) {
+        let is_undecided = downtime_clock.has_undecided_downtime(clock);
+        let time = if is_undecided {
             let Some(time) = self.request_quorum_time().await else { return false };
             time
         } else {
@@ -54,7 +57,8 @@ impl TimeSync {
             quorum_time(voters.len(), estimates.collect()).unwrap_or_default()
         };
         let downtime_ms = time.since(clock.now());
-        if downtime_ms <= LOG_TIME_TOLERANCE_MS {
+        let tolerance_ms = if is_undecided { LOG_TIME_TOLERANCE_MS } else { RUNNING_TOLERANCE_MS };
+        if downtime_ms <= tolerance_ms {
             downtime_clock.mark_decided();
             return true;
         }
@@ -91,12 +95,18 @@ impl TimeSync {
     }
 }
 
-/// Waits until log time includes the downtime of the cluster.
+/// Waits until log time includes the downtime of the cluster. Call it once this node has registered.
 ///
 /// `started_at` is this node's estimate of log time at its start. Its clock may be wrong, so the log may never get
 /// there, and the wait ends after `max_wait`.
-pub(crate) async fn wait_for_downtime(replica: &RosterReplica, started_at: LogTime, max_wait: Duration) {
+pub(crate) async fn wait_for_downtime(
+    replica: &RosterReplica,
+    downtime_clock: &DowntimeClock,
+    started_at: LogTime,
+    max_wait: Duration,
+) {
     let mut applied = replica.applied();
-    let includes_downtime = applied.wait_for(|_| replica.roster().time().after(LOG_TIME_TOLERANCE_MS) >= started_at);
+    let includes_downtime = applied.wait_for(|_| replica.roster().time().after(RUNNING_TOLERANCE_MS) >= started_at);
     drop(timeout(max_wait, includes_downtime).await);
+    downtime_clock.discard_if_reached(replica.clock().now(), RUNNING_TOLERANCE_MS);
 }

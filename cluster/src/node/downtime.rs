@@ -29,6 +29,9 @@ const LOG_START_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How far an estimate may be ahead of log time without counting as downtime. Entries are applied with some delay, so
 /// log time always lags a little.
 pub(crate) const LOG_TIME_TOLERANCE_MS: u64 = 1_000;
+/// The tolerance once the roster commits again. It is larger, because the nodes' estimates differ a little. Otherwise a downtime
+/// that the leader has just ignored could be added after all, and end the delays that have begun since too early.
+pub(crate) const RUNNING_TOLERANCE_MS: u64 = 2 * LOG_TIME_TOLERANCE_MS;
 
 /// The log time and the machine's clocks at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,10 +121,10 @@ impl DowntimeClock {
         if self.is_reached.load(Ordering::Acquire) { LogTime(0) } else { self.estimate.now() }
     }
 
-    /// Discards the estimate if `log_time` is within the tolerance of it. Each election loses a little log time, so the rest would
+    /// Discards the estimate if `log_time` is within `tolerance_ms` of it. Each election loses a little log time, so the rest would
     /// grow beyond the tolerance one day. Log time would then jump, and end the delays that have begun since too early.
-    fn discard_if_reached(&self, log_time: LogTime) {
-        if log_time.after(LOG_TIME_TOLERANCE_MS) >= self.now() {
+    pub(crate) fn discard_if_reached(&self, log_time: LogTime, tolerance_ms: u64) {
+        if log_time.after(tolerance_ms) >= self.now() {
             self.is_reached.store(true, Ordering::Release);
         }
     }
@@ -150,7 +153,7 @@ impl DowntimeClock {
                 sleep(LOG_START_POLL_INTERVAL).await;
                 continue;
             }
-            self.discard_if_reached(log_time);
+            self.discard_if_reached(log_time, LOG_TIME_TOLERANCE_MS);
             let checkpoint = ClockCheckpoint::now(log_time.0);
             if last_written.as_ref().is_none_or(|last| !last.predicts(&checkpoint)) {
                 let writing =
@@ -251,9 +254,9 @@ mod tests {
         let tmp = tempfile::tempdir().unwrap();
         let clock = DowntimeClock::load(tmp.path(), false);
         let estimate = clock.now();
-        clock.discard_if_reached(estimate.before(HOUR_MS));
+        clock.discard_if_reached(estimate.before(HOUR_MS), LOG_TIME_TOLERANCE_MS);
         assert!(clock.now() >= estimate);
-        clock.discard_if_reached(clock.now());
+        clock.discard_if_reached(clock.now(), LOG_TIME_TOLERANCE_MS);
         assert_eq!(clock.now(), LogTime(0));
     }
 
