@@ -43,8 +43,8 @@ impl RuleTopics {
 
     /// Adds a topic in EMQX's syntax: a filter with variables, or `eq` followed by a literal filter.
     pub fn add(&mut self, topic: &str) {
-        // EMQX removes the group's name before it checks a subscription, so such a rule allows nothing there.
-        if self.effect == PolicyEffect::Allow && topic.trim_start_matches("eq ").starts_with(SHARE_PREFIX) {
+        // EMQX removes the group's name before it checks a subscription, so such a rule matches none there.
+        if topic.trim_start_matches("eq ").starts_with(SHARE_PREFIX) {
             return;
         }
         if let Some(filter) = topic.strip_prefix("eq ") {

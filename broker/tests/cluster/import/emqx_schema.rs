@@ -288,8 +288,8 @@ async fn limit_that_listeners_share_takes_the_largest_value_in_effect() {
     assert!(!import.report.contains("for the listeners ws"), "{}", import.report);
 
     let import = EmqxImport::run("zones.small.mqtt.max_mqueue_len = 10\nlisteners.ws.default.zone = small").await;
-    import.assert_settings(&[("inbox.max_messages", "1032")]);
-    import.assert_reported(ALLOWS_MORE, &["zones.small.mqtt.max_mqueue_len raised for the listeners ws:"]);
+    import.assert_settings(&[("inbox.max_messages", "10000")]);
+    import.assert_reported(ALLOWS_MORE, &["zones.small.mqtt.max_mqueue_len", "it is not lowered"]);
 
     let import = EmqxImport::run("mqtt.max_inflight = 500\nzones.default.mqtt.max_inflight = 5").await;
     import.assert_settings(&[("session.max_inflight", "5")]);
@@ -302,12 +302,26 @@ async fn queue_gets_room_for_the_messages_that_emqx_kept() {
         ("mqtt.max_mqueue_len = 100000", "100032", "1GiB", "average more than 10733 bytes"),
         ("mqtt.max_mqueue_len = 0", "10000000", "1GiB", "average more than 107 bytes"),
         ("mqtt { max_inflight = 10000, max_packet_size = 1KB }", "11000", "11MiB", "largest packets fits"),
-        ("mqtt { max_mqueue_len = 10, max_packet_size = 1KB }", "42", "4MiB", "largest packets fits"),
+        ("mqtt { max_mqueue_len = 10, max_packet_size = 1KB }", "10000", "4MiB", "largest packets fits"),
         ("mqtt.max_packet_size = 200MB", "", "200MiB", "average more than 203212 bytes"),
     ] {
         let import = EmqxImport::run(settings).await;
         import.assert_settings(&[("inbox.max_messages", max_messages), ("inbox.max_bytes", max_bytes)]);
         import.assert_reported("DIFFERENT", &[effect]);
+    }
+}
+
+#[tokio::test]
+async fn no_policy_for_everybody_hides_the_rules_of_a_login() {
+    let login = r#"authentication = [{ mechanism = password_based, backend = http, method = post, url = "http://127.0.0.1:1/login" }]"#;
+    for (authorization, default) in [
+        ("no_match = allow, sources = []", "allow"),
+        ("no_match = deny, sources = []", "deny"),
+        (r#"no_match = deny, sources = [{ type = file, rules = "{allow, all}." }]"#, "allow"),
+    ] {
+        let import = EmqxImport::run(&format!("{login}\nauthorization {{ {authorization} }}")).await;
+        import.assert_settings(&[("access.default", default)]);
+        assert!(!import.report.contains("by the policy"), "{}", import.report);
     }
 }
 

@@ -25,10 +25,15 @@ pub fn translate(
     let emqx_deny_action = authorization.take_choice("deny_action", &["ignore", "disconnect"], plan);
     let deny_action = if emqx_deny_action == Some("disconnect") { "disconnect" } else { "drop" };
     plan.set(authorization.path("deny_action"), "access.deny_action", deny_action);
-    let allowed_unmatched_in_emqx = authorization.take_choice("no_match", &["allow", "deny"], plan) == Some("allow");
+    let mut allowed_unmatched_in_emqx =
+        authorization.take_choice("no_match", &["allow", "deny"], plan) == Some("allow");
     let mut allows_unmatched = allowed_unmatched_in_emqx;
     let mut uses_server = false;
-    for (_, mut source) in authorization.take_section("sources").into_children() {
+    // EMQX checks the `acl` of an HTTP login's response first. Here it comes after the policies, and before the default.
+    let has_login_rules = plan.settings.contains_key("access.http.url");
+    let policy_count_before_sources = plan.policies.len();
+    let mut sources = authorization.take_section("sources").into_children().into_iter().peekable();
+    while let Some((_, mut source)) = sources.next() {
         let kind = source.take_text("type").unwrap_or_default();
         let subject = format!("{source} ({kind})");
         let policy_count_before = plan.policies.len();
@@ -42,7 +47,16 @@ pub fn translate(
                 allows_unmatched = false;
                 continue;
             }
-            "file" => translate_acl_file(&mut source, root, plan).map(Ok)?,
+            "file" => {
+                let mut rules = read_acl_file(&mut source, root, plan)?;
+                let may_end_with_default = has_login_rules && sources.peek().is_none();
+                if let Some((line, _)) = rules.pop_if(|(_, rule)| may_end_with_default && allows_everything(rule)) {
+                    plan.note(Unchanged, format!("acl.conf:{line}"), "it replaces no_match, as access.default");
+                    allowed_unmatched_in_emqx = true;
+                    allows_unmatched = true;
+                }
+                translate_acl_rules(&source, rules, plan).map(Ok)?
+            }
             "built_in_database" => translate_acl_table(export, plan).map(Ok)?,
             "http" => http::translate(&mut source, "acl_", plan).map(|()| uses_server = true),
             "postgresql" | "mysql" | "redis" => database::translate_source(&kind, &mut source, plan)
@@ -66,12 +80,17 @@ pub fn translate(
         }
         source.report_remaining(plan);
     }
+    if has_login_rules && plan.policies.len() > policy_count_before_sources {
+        let result = "if it has an acl, that now counts only where no imported policy matches. EMQX checked it first";
+        plan.note(MorePermissive, "the response to an HTTP login", result);
+    }
     let subject = authorization.path("no_match");
+    let needs_default = uses_server || has_login_rules;
     let effect = if allows_unmatched { "allow" } else { "deny" };
-    // A catch-all policy would decide before the HTTP server or the database is consulted.
+    // A catch-all policy would decide before the HTTP server, the database or a login's rules are consulted.
     if allows_unmatched != allowed_unmatched_in_emqx {
         plan.set_with_difference(subject, "access.default", effect, "the skipped rules may have denied something");
-    } else if uses_server {
+    } else if needs_default {
         plan.set(subject, "access.default", effect);
     } else {
         plan.note(Unchanged, &subject, format!("{effect}, by the policy {}", plan.next_policy_name()));
@@ -80,7 +99,7 @@ pub fn translate(
             json!({ "priority": FALLBACK_PRIORITY, "effect": effect, "actions": ["pub", "sub"] }),
         );
     }
-    plan.defers_connect_policy = !(uses_server && allows_unmatched);
+    plan.defers_connect_policy = !(needs_default && allows_unmatched);
     if plan.settings.contains_key("access.http.acl_url") {
         enable_http_method(plan);
     }
@@ -118,12 +137,12 @@ fn translate_cache(mut cache: HoconSection, plan: &mut ImportPlan) {
     cache.report_remaining(plan);
 }
 
-/// Adds the rules of an `acl.conf` source as policies.
-fn translate_acl_file(
+/// Returns the rules of an `acl.conf` source, each with its line.
+fn read_acl_file(
     source: &mut HoconSection,
     root: &PathResolver,
     plan: &mut ImportPlan,
-) -> Result<(), ImportError> {
+) -> Result<Vec<(usize, ErlangTerm)>, ImportError> {
     let text = match source.take_section("rules").as_text() {
         Some(rules) => rules.to_owned(),
         None => source.take_pem("path", root)?.map(|file| file.text).unwrap_or_else(|| {
@@ -132,9 +151,25 @@ fn translate_acl_file(
             DEFAULT_ACL_RULES.into()
         }),
     };
-    let invalid_rule =
-        |line| ImportError::input(format!("acl.conf of {source}"), format!("line {line}: this is not a rule"));
-    for (line, term) in ErlangTerm::parse_all(&text).map_err(invalid_rule)? {
+    ErlangTerm::parse_all(&text).map_err(|line| invalid_rule(source, line))
+}
+
+fn invalid_rule(source: &HoconSection, line: usize) -> ImportError {
+    ImportError::input(format!("acl.conf of {source}"), format!("line {line}: this is not a rule"))
+}
+
+/// Returns whether the rule is `{allow, all}`.
+fn allows_everything(rule: &ErlangTerm) -> bool {
+    rule.tuple() == [ErlangTerm::Atom("allow".into()), ErlangTerm::Atom("all".into())]
+}
+
+/// Adds the rules of an `acl.conf` source as policies.
+fn translate_acl_rules(
+    source: &HoconSection,
+    rules: Vec<(usize, ErlangTerm)>,
+    plan: &mut ImportPlan,
+) -> Result<(), ImportError> {
+    for (line, term) in rules {
         let subject = format!("acl.conf:{line}");
         let all = &ErlangTerm::Atom("all".into());
         let added = match term.tuple() {
@@ -144,7 +179,7 @@ fn translate_acl_file(
             }
             _ => None,
         };
-        added.ok_or_else(|| invalid_rule(line))?;
+        added.ok_or_else(|| invalid_rule(source, line))?;
     }
     Ok(())
 }

@@ -100,7 +100,8 @@ fn translate_listener(config: &HoconSection, listener: &ImportedListener, plan: 
     for (setting, value_for_username) in client_id_settings {
         match setting {
             Some(IdentitySetting { path, value }) if Some(value) == value_for_username => {
-                plan.set(path, &key("client_id_from_username"), true);
+                let difference = "a client without a username is refused";
+                plan.set_with_difference(path, &key("client_id_from_username"), true, difference);
             }
             Some(setting) => plan.close_listener(setting.path, name, "only the username can replace a client id"),
             None => {}

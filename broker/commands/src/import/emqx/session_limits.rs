@@ -12,7 +12,7 @@ use super::units::parse_duration_ms;
 use crate::import::plan::ImportPlan;
 use crate::import::report::ImportOutcome::{self, Different, MorePermissive, Skipped};
 
-/// The default of `inbox.max_messages`.
+/// The default of `inbox.max_messages`, which the import never lowers.
 const DEFAULT_QUEUE_MESSAGES: u64 = 10_000;
 /// The highest value of `inbox.max_messages`.
 const MAX_QUEUE_MESSAGES: u64 = 10_000_000;
@@ -111,8 +111,14 @@ pub fn translate(config: &mut HoconSection, listeners: &[ImportedListener], plan
 
     let with_inflight = |length: u64| length.saturating_add(inflight.largest().value);
     let convert_length = |length| {
-        convert::clamp_count(with_inflight(length), 1..=MAX_QUEUE_MESSAGES)
-            .with_difference(Different, "it includes max_inflight, because messages in flight count too")
+        match with_inflight(length) {
+        ..DEFAULT_QUEUE_MESSAGES => ConvertedValue::exact(DEFAULT_QUEUE_MESSAGES as i64).with_difference(
+            MorePermissive,
+            "it is not lowered, because it also limits a burst to a connected client, which EMQX sends at once at QoS 0",
+        ),
+        messages => convert::clamp_count(messages, 1..=MAX_QUEUE_MESSAGES)
+            .with_difference(Different, "it includes max_inflight, because messages in flight count too"),
+    }
     };
     let messages = with_inflight(queue.largest().value).min(MAX_QUEUE_MESSAGES);
     if messages > DEFAULT_QUEUE_MESSAGES {
