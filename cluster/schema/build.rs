@@ -9,6 +9,10 @@ fn main() -> io::Result<()> {
     let mut generator = prost_build::Config::new();
     // A broadcast has many targets, and almost none has a note.
     generator.boxed(".rollcall.shard.v1.InboxTarget.note");
-    generator.btree_map([".rollcall.node.v1.LinkReport", ".rollcall.node.v1.TenantStorageReply"]);
+    generator.btree_map([
+        ".rollcall.node.v1.LinkReport",
+        ".rollcall.node.v1.TenantStorageReply",
+        ".rollcall.shard.v1.DelayedPublisher",
+    ]);
     generator.bytes(["."]).include_file("packages.rs").compile_fds(files)
 }

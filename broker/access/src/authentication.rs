@@ -59,6 +59,8 @@ pub struct ListenerAccessControl {
     client_id_from_username: bool,
     /// Whether requests that match no policy are allowed (`access.default`).
     pub allows_by_default: bool,
+    /// Whether `access.default` is ignored.
+    pub(crate) uses_only_policies: bool,
     /// Whether a forbidden will is silently dropped. Otherwise the client is refused.
     drops_forbidden_wills: bool,
     /// The maximum number of sessions for each client in the registry, or 0 for no limit.
@@ -96,6 +98,7 @@ impl ListenerAccessControl {
             takes_name_from_proxy: listener.takes_name_from_proxy(),
             client_id_from_username: listener.client_id_from_username,
             allows_by_default: config.default == config::AccessDefault::Allow && !plugins.policies_only,
+            uses_only_policies: plugins.policies_only,
             drops_forbidden_wills: config.deny_action == config::access::DenyAction::Drop,
             max_sessions_per_client: config.max_sessions_per_client,
             tenant_template: listener.tenant.clone(),
@@ -387,7 +390,7 @@ impl ListenerAccessControl {
         !permissions.may_publish(&will.topic, will.qos, will.retain)
     }
 
-    /// Returns whether the client's own token or rows, or else the default, allow its will or its delayed message.
+    /// Returns whether the client's own token or rows, or else the default, allow its will.
     pub fn allows_without_policy(&self, principal: Principal<'_>, topic: &str, qos: QoS, retain: bool) -> bool {
         let no_rules = CompiledRules::default().with_tenants(self.directory.cluster.has_tenants());
         let permissions = no_rules.permissions(principal, self.allows_unmatched_wills());
@@ -396,7 +399,11 @@ impl ListenerAccessControl {
 
     /// Returns whether an accepted will stays allowed if no policy matches it. An authorizer is not asked again.
     fn allows_unmatched_wills(&self) -> bool {
-        self.allows_by_default || self.authorizer.is_some()
+        self.allows_by_default || self.has_authorizer()
+    }
+
+    pub(crate) fn has_authorizer(&self) -> bool {
+        self.authorizer.is_some()
     }
 
     /// Handles a will that the client may not publish: removes it from `request` if `access.deny_action` is `drop`.

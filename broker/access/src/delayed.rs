@@ -9,7 +9,13 @@ use rollcall_util::clock::wall_ms;
 
 use crate::client::ClientState;
 use crate::snapshot::{client_entry, with_registry_grants};
-use crate::{AccessDirectory, CompiledRules, ListenerAccessControl, NO_ATTRIBUTES, Principal};
+use crate::{
+    AccessDirectory, AccessRequest, ClientAttributes, CompiledRules, ListenerAccessControl, NO_ATTRIBUTES,
+    PolicyEffect, Principal,
+};
+
+/// The most bytes of a client's attributes, with their names, that are stored with each of its delayed messages.
+const MAX_STORED_ATTRIBUTE_BYTES: usize = 1_024;
 
 /// Whether a client is a registered device, and for whom it publishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,11 +34,8 @@ impl ListenerAccessControl {
         role: DeviceRole,
         message: &Message,
     ) -> DelayedPublisher {
-        let is_allowed_without_policy = || {
-            role == DeviceRole::Gateway
-                || self.allows_without_policy(principal, &message.topic, message.qos, message.retain)
-        };
-        let mut publisher = DelayedPublisher {
+        let attributes = storable_attributes(principal);
+        DelayedPublisher {
             unproved_username: principal.username.filter(|_| message.username.is_empty()).map(str::to_owned),
             address: match principal.address {
                 IpAddr::V4(address) => Bytes::copy_from_slice(&address.octets()),
@@ -40,37 +43,70 @@ impl ListenerAccessControl {
             },
             listener: principal.listener.to_owned(),
             is_registered: principal.client.is_some(),
-            has_attributes: principal.attributes.iter().any(|attributes| !attributes.is_empty()),
             is_device: role != DeviceRole::None,
-            is_allowed_without_policy: (!principal.is_superuser).then(is_allowed_without_policy),
-        };
-        // A policy may allow the message only because of the client's token or certificate, which the later check does not
-        // have. That check must not deny what the same rules allow, so it is weakened until it passes today.
-        let rules = self.directory.rules();
-        for weaker in [Some(true), None] {
-            let is_denied = self.directory.with_publisher(&publisher, message, |later| {
-                self.directory.policies_deny(&rules, later, &publisher, message)
-            });
-            // If the rules have changed since the client's permissions were resolved, the denial is right.
-            if !is_denied || self.forbids_will(principal, message) {
-                break;
-            }
-            publisher.is_allowed_without_policy = weaker;
+            is_allowed_without_policy: match role {
+                DeviceRole::Gateway => Some(true),
+                DeviceRole::None | DeviceRole::Device => self.decision_without_policy(principal, message),
+            },
+            has_unknown_attributes: attributes.is_none(),
+            attributes: attributes.unwrap_or_default(),
+            is_superuser: principal.is_superuser
+                && !self.directory.is_superuser(principal.listener, principal.username),
         }
-        publisher
+    }
+
+    /// Returns whether an allowed message stays allowed if no policy of the cluster matches it, or `None` if `access.default`
+    /// decides that.
+    fn decision_without_policy(&self, principal: Principal<'_>, message: &Message) -> Option<bool> {
+        let request = publish_request(message);
+        // The account may no longer be a superuser's when the message is due.
+        let ordinary = Principal { is_superuser: false, ..principal };
+        let no_rules = CompiledRules::default().with_tenants(self.directory.cluster.has_tenants());
+        if let Some(by_own_rules) = no_rules.permissions(ordinary, false).policy_decision(request) {
+            return Some(by_own_rules);
+        }
+        if self.has_authorizer() {
+            // The authorizer has allowed the message only if it was asked.
+            let by_policy = self.directory.rules().permissions(ordinary, false).policy_decision(request);
+            return Some(!principal.is_superuser && by_policy.is_none());
+        }
+        self.uses_only_policies.then_some(false)
     }
 }
 
+/// Returns the attributes from the client's certificate and login, or `None` if they are too large to store with each message.
+/// Those of a registered client are looked up again.
+fn storable_attributes(principal: Principal<'_>) -> Option<ClientAttributes> {
+    let [from_certificate, from_login, _] = principal.attributes;
+    // The later value replaces the earlier one, and the certificate takes precedence.
+    let attributes = from_login.iter().chain(from_certificate);
+    let bytes: usize = attributes.clone().map(|(name, value)| name.len() + value.len()).sum();
+    (bytes <= MAX_STORED_ATTRIBUTE_BYTES)
+        .then(|| attributes.map(|(name, value)| (name.clone(), value.clone())).collect())
+}
+
+fn publish_request(message: &Message) -> AccessRequest<'_> {
+    AccessRequest::Publish { topic: &message.topic, qos: message.qos, retain: message.retain }
+}
+
 impl AccessDirectory {
-    /// Returns whether a delayed message must be dropped, because its client is now blocked or disabled, or the policies no
-    /// longer allow the message. An external authorizer is not asked again.
+    /// Returns whether a delayed message must be dropped, because its client is now blocked, disabled or no longer registered,
+    /// or the policies no longer allow the message. An external authorizer is not asked again.
     pub fn forbids_delayed(&self, publisher: &DelayedPublisher, message: &Message) -> bool {
         let rules = self.rules();
         self.with_publisher(publisher, message, |principal| {
-            principal.client.is_some_and(|entry| entry.client.state == ClientState::Disabled)
+            !self.is_still_enabled(publisher, principal)
                 || rules.check_not_blocked(principal, wall_ms()).is_err()
                 || self.policies_deny(&rules, principal, publisher, message)
         })
+    }
+
+    /// Returns false for a registered client or device that has been disabled or removed.
+    fn is_still_enabled(&self, publisher: &DelayedPublisher, principal: Principal<'_>) -> bool {
+        let is_enabled_client = principal.client.is_some_and(|entry| entry.client.state != ClientState::Disabled);
+        let device = self.devices.as_deref().zip(principal.username).filter(|_| publisher.is_device);
+        (is_enabled_client || !publisher.is_registered)
+            && device.is_none_or(|(devices, username)| devices.is_enabled(&self.cluster.roster(), username))
     }
 
     fn policies_deny(
@@ -80,14 +116,17 @@ impl AccessDirectory {
         publisher: &DelayedPublisher,
         message: &Message,
     ) -> bool {
-        let Some(allows_by_default) = publisher.is_allowed_without_policy else { return false };
-        let permissions = rules.permissions(principal, allows_by_default);
-        let is_denied = if publisher.has_attributes {
+        let is_allowed_without_policy = publisher.is_allowed_without_policy.unwrap_or_else(|| self.allows_by_default());
+        let permissions = rules.permissions(principal, is_allowed_without_policy);
+        let is_denied = if publisher.has_unknown_attributes {
             permissions.denies_for_any_attributes(message)
         } else {
-            !permissions.may_publish(&message.topic, message.qos, message.retain)
+            let deciding = permissions.deciding_policy(publish_request(message));
+            deciding.map_or(!is_allowed_without_policy, |policy| policy.effect == PolicyEffect::Deny)
         };
-        is_denied && !(principal.is_proven && self.is_superuser(principal.listener, principal.username))
+        is_denied
+            && !publisher.is_superuser
+            && !(principal.is_proven && self.is_superuser(principal.listener, principal.username))
     }
 
     /// Calls `evaluate` with the client of a delayed message, as the registry describes it now.
@@ -106,7 +145,7 @@ impl AccessDirectory {
             is_superuser: false,
             address: parse_address(&publisher.address),
             listener: &publisher.listener,
-            attributes: [&NO_ATTRIBUTES; 3],
+            attributes: [&publisher.attributes, &NO_ATTRIBUTES, &NO_ATTRIBUTES],
             client: None,
             policies: &[],
         };

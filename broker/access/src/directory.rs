@@ -11,7 +11,7 @@ pub mod registered;
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -82,6 +82,8 @@ pub struct AccessDirectory {
     /// The names and ports of this node's listeners.
     listeners: Vec<(String, u16)>,
     rules: ArcSwap<CompiledRules>,
+    /// The current `access.default`, for checks without a connection.
+    allows_by_default: AtomicBool,
     /// Incremented whenever the rules in the registry change.
     rules_version: AtomicU64,
     /// Incremented whenever the rules are compiled. Until then, the previous rules stay in effect.
@@ -109,6 +111,7 @@ impl AccessDirectory {
             files: ActiveFiles::default(),
             listeners,
             rules: ArcSwap::default(),
+            allows_by_default: AtomicBool::new(config.access.default == config::AccessDefault::Allow),
             rules_version: AtomicU64::default(),
             generation: AtomicU64::default(),
             revocations: AtomicU64::default(),
@@ -121,6 +124,15 @@ impl AccessDirectory {
             changed: Notify::new(),
             changes_applied: Notify::new(),
         }
+    }
+
+    /// Adopts `access.default` after a reload.
+    pub fn set_default(&self, default: config::AccessDefault) {
+        self.allows_by_default.store(default == config::AccessDefault::Allow, Ordering::Relaxed);
+    }
+
+    pub(super) fn allows_by_default(&self) -> bool {
+        self.allows_by_default.load(Ordering::Relaxed)
     }
 
     /// Returns the names of the listeners that a session with the local address `sockname` may be on.

@@ -125,6 +125,11 @@ pub trait DeviceRegistry: Send + Sync + 'static {
     /// Returns the attributes and policies that the device with this username gets when it connects. Dry runs use them.
     fn grants(&self, username: &str) -> Option<(ClientAttributes, Arc<[Policy]>)>;
 
+    /// Returns false if the device with this username is disabled or not in `roster`. Its delayed messages are then dropped.
+    fn is_enabled(&self, _roster: &Roster, _username: &str) -> bool {
+        true
+    }
+
     /// Iterates over the usernames of all devices in `roster`.
     fn usernames<'a>(&self, roster: &'a Roster) -> Box<dyn Iterator<Item = String> + 'a>;
 

@@ -91,6 +91,7 @@ pub(super) fn client_entry(roster: &Roster, principal: Principal<'_>) -> Option<
 }
 
 /// Calls `evaluate` with the attributes and policies that the principal has as this registered `client`, or among `devices`.
+/// Of its own attributes, the first map is kept.
 pub(super) fn with_registry_grants<T>(
     principal: Principal<'_>,
     client: Option<&ClientEntry>,
@@ -101,7 +102,7 @@ pub(super) fn with_registry_grants<T>(
     let device = devices.and_then(|devices| devices.grants(principal.username?));
     let (device_attributes, policies) =
         device.as_ref().map_or((&NO_ATTRIBUTES, &[][..]), |(attributes, policies)| (attributes, &**policies));
-    let attributes = [&variables, device_attributes, &NO_ATTRIBUTES];
+    let attributes = [principal.attributes[0], &variables, device_attributes];
     evaluate(Principal { attributes, client, policies, ..principal })
 }
 

@@ -161,6 +161,7 @@ impl BrokerNode {
         self.drain_config.store(Arc::new(config.drain.clone()));
         self.refusal_reporter.set_rate(&config.events);
         self.router.configure_delays(config);
+        self.directory.set_default(config.access.default);
         self.cluster.sessions().set_expiry_max(config.session.expiry_max);
         let quotas = quota::SharedQuotas::default().with_quota(&config.node.rate_limits(), boottime());
         for (name, settings) in &self.listeners {

@@ -117,17 +117,44 @@ async fn real_topic_is_authorized_when_it_is_accepted_and_again_when_it_is_due()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn policy_with_a_claim_keeps_only_the_topics_allowed_that_it_could_match() {
+async fn claims_of_the_token_still_count_when_the_message_is_due() {
     let cluster = PROFILE.start_with(1, &[DELAYS_ON, &format!("access.jwt.secret={JWT_SECRET}")]).await;
     let by_claim = json!({ "priority": 1, "effect": "allow", "actions": ["pub"], "resources": ["site/${Claim.site}"] });
     save(&cluster, "policies/by-claim", by_claim).await;
     let token = sign_jwt(u32::MAX.into(), json!({ "site": "north" }));
     let mut device = subscriber(&cluster, 0, &ClientOptions::v5("device").credentials("eve", &token), "#").await;
-    for topic in ["$delayed/3/door", "$delayed/3/site/north"] {
-        device.publish(topic, b"x", QoS::AtLeastOnce).await;
+    for topic in ["door", "site/south", "old/north", "site/north"] {
+        device.publish(&format!("$delayed/3/{topic}"), b"x", QoS::AtLeastOnce).await;
     }
+    let old = json!({ "priority": 0, "effect": "deny", "actions": ["pub"], "resources": ["old/${Claim.site}"] });
+    save(&cluster, "policies/old", old).await;
+    save(
+        &cluster,
+        "policies/others",
+        json!({ "priority": 1, "effect": "allow", "actions": ["pub"], "resources": ["old/+"] }),
+    )
+    .await;
     save(&cluster, "policies/rest", json!({ "priority": 2, "effect": "deny", "actions": ["pub"] })).await;
     assert_eq!(device.next_message(HANG_TIMEOUT).await.topic, "site/north");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn message_of_a_former_superuser_is_checked_against_the_policies() {
+    let cluster = PROFILE.start_with(1, &[DELAYS_ON]).await;
+    let account = |is_superuser: bool| json!({ "password_hash": BCRYPT_HASH, "superuser": is_superuser });
+    save(&cluster, "policies/doors", json!({ "effect": "deny", "actions": ["pub"], "resources": ["door"] })).await;
+    let mut reader = subscriber(&cluster, 0, &ClientOptions::v5("reader"), "door").await;
+    for name in ["former", "current"] {
+        save(&cluster, &format!("users/{name}"), account(true)).await;
+    }
+    for name in ["former", "current"] {
+        let options = ClientOptions::v5(name).credentials(name, PASSWORD);
+        let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
+        client.publish("$delayed/4/door", name.as_bytes(), QoS::AtLeastOnce).await;
+        save(&cluster, "users/former", account(false)).await;
+    }
+    assert_eq!(reader.next_message(HANG_TIMEOUT).await.payload, "current");
+    wait_for_drops(&cluster, "forbidden", 1).await;
 }
 
 #[apply(simulated!)]

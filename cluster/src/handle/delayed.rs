@@ -11,6 +11,7 @@ use rollcall_state::delayed::{DELAYED_SHARD, DelayedId, DelayedMessage, to_delay
 use rollcall_state::roster::level::DELAYED_MESSAGES;
 use rollcall_state::shard_map::slot_of;
 use tokio::time::timeout;
+use tonic::Code;
 
 use crate::consensus::error::ClusterError;
 use crate::node::config::ClusterNodeConfig;
@@ -70,11 +71,13 @@ impl DelayedMessages {
     /// Submits a message to [`DELAYED_SHARD`]. Check [`Self::is_available`] and the room in that shard first.
     pub fn store(&self, message: &Message, details: DelayDetails) -> ShardResponseFuture {
         let delay_ms = u64::from(details.delay_secs) * 1_000 + LOG_TIME_MARGIN_MS;
+        // A user must not get a larger share of the limits by changing its client id.
+        let publisher: &str = if message.username.is_empty() { &message.publisher } else { &message.username };
         let delay = DelayMessage {
             message: to_delayed_body(message, details),
             delay_ms,
             limits: Some(self.limits()),
-            publisher_slot: slot_of(&message.publisher).0,
+            publisher_slot: slot_of(publisher).0,
         };
         self.shards.publish(DELAYED_SHARD, shard_command::Kind::Delay(delay), PublishSource::Client)
     }
@@ -117,18 +120,23 @@ impl DelayedMessages {
 
     /// Reads from the local replica if there is one, and otherwise from another node.
     async fn read(&self, request: DelayedMessagesRequest) -> Result<DelayedMessagesReply, ClusterError> {
-        if let Some(replica) = self.shards.replica(DELAYED_SHARD)
-            && let Ok(reply) = serve_delayed_messages(replica, request.clone()).await
-        {
-            return Ok(reply);
+        let mut is_damaged = false;
+        if let Some(replica) = self.shards.replica(DELAYED_SHARD) {
+            match serve_delayed_messages(replica, request.clone()).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => is_damaged = error.code() == Code::DataLoss,
+            }
         }
         for (replica, mut client) in self.shards.replica_clients(DELAYED_SHARD) {
             match client.delayed_messages(request.clone()).await {
                 Ok(reply) => return Ok(reply.into_inner()),
-                Err(error) => tracing::debug!(%error, %replica, "failed to read delayed messages from replica"),
+                Err(error) => {
+                    is_damaged |= error.code() == Code::DataLoss;
+                    tracing::debug!(%error, %replica, "failed to read delayed messages from replica");
+                }
             }
         }
-        Err(ClusterError::Unreachable)
+        Err(if is_damaged { ClusterError::MessageUnreadable } else { ClusterError::Unreachable })
     }
 
     /// Cancels messages, and returns how many of them will now never be published. It is too late for those that the leader has

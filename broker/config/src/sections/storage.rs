@@ -59,7 +59,7 @@ config_section! {
         /// Maximum delay of a message.
         #[config(duration(SECOND, 3_650 * DAY), default = "50d")]
         pub max_delay: Duration,
-        /// Maximum messages that wait in the cluster. One tenant, or one client outside tenants, can take at most seven eighths
+        /// Maximum messages that wait in the cluster. One tenant, or one user outside tenants, can take at most seven eighths
         /// of the room that the others leave.
         #[config(integer(1, 1_000_000_000), default = "2000000")]
         pub max_messages: u64,

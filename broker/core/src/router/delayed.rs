@@ -48,7 +48,9 @@ impl Router {
     pub(crate) fn configure_delays(&self, config: &Config) {
         let is_on = config.listeners.values().any(|listener| listener.delayed_publishing);
         self.delays_internal_publishes.store(is_on, Ordering::Relaxed);
-        self.accounting.unused_prefixes.forget_unmatched();
+        if is_on {
+            self.accounting.unused_prefixes.forget_unmatched();
+        }
     }
 
     /// Gives a message for `$delayed/SECONDS/TOPIC` the topic TOPIC, and returns its delay. Any other message is unchanged.

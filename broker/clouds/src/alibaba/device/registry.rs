@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rollcall_access::client::ClientState;
 use rollcall_access::registry::parse_value;
 use rollcall_access::{AccessDirectory, ClientAttributes, DeviceRegistry, Policy};
 use rollcall_api::devices::ProductEntry;
@@ -111,6 +112,12 @@ impl DeviceRegistry for DeviceIndex {
         DeviceId::from_username(username).map(|id| device_grants(&id))
     }
 
+    fn is_enabled(&self, roster: &Roster, username: &str) -> bool {
+        // A plugin can log in devices of its own, with other names.
+        DeviceId::from_username(username)
+            .is_none_or(|id| device_in(roster, &id).is_some_and(|device| device.state == ClientState::Enabled))
+    }
+
     fn usernames<'a>(&self, roster: &'a Roster) -> Box<dyn Iterator<Item = String> + 'a> {
         let ids =
             roster.registry().entries(DEVICES_SECTION, None).filter_map(|(name, _)| DeviceId::from_entry_name(name));
@@ -118,7 +125,10 @@ impl DeviceRegistry for DeviceIndex {
     }
 
     fn created_at_ms(&self, roster: &Roster, username: &str) -> Option<u64> {
-        let value = roster.registry().get(DEVICES_SECTION, &DeviceId::from_username(username)?.to_string())?;
-        parse_value::<DeviceEntry>(value).map(|device| device.created_at)
+        device_in(roster, &DeviceId::from_username(username)?).map(|device| device.created_at)
     }
+}
+
+fn device_in(roster: &Roster, id: &DeviceId) -> Option<DeviceEntry> {
+    parse_value(roster.registry().get(DEVICES_SECTION, &id.to_string())?)
 }
