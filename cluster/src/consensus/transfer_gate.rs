@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard, watch};
 use tokio::time::timeout;
 
@@ -28,7 +29,7 @@ impl TransferGate {
 
     /// Returns a guard to hold during the work, or `None` if a transfer is waiting or has begun.
     pub(crate) fn try_enter(&self) -> Option<RwLockReadGuard<'_, ()>> {
-        let term = *self.leader_term.borrow();
+        let term = self.leader_term.get();
         self.lock.try_read().ok().filter(|_| !self.liveness.is_transferring(term))
     }
 

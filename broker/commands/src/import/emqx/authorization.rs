@@ -84,28 +84,38 @@ pub fn translate(
         let result = "if it has an acl, that now counts only where no imported policy matches. EMQX checked it first";
         plan.note(MorePermissive, "the response to an HTTP login", result);
     }
-    let subject = authorization.path("no_match");
-    let needs_default = uses_server || has_login_rules;
-    let effect = if allows_unmatched { "allow" } else { "deny" };
-    // A catch-all policy would decide before the HTTP server, the database or a login's rules are consulted.
-    if allows_unmatched != allowed_unmatched_in_emqx {
-        plan.set_with_difference(subject, "access.default", effect, "the skipped rules may have denied something");
-    } else if needs_default {
-        plan.set(subject, "access.default", effect);
-    } else {
-        plan.note(Unchanged, &subject, format!("{effect}, by the policy {}", plan.next_policy_name()));
-        plan.add_policy(
-            &subject,
-            json!({ "priority": FALLBACK_PRIORITY, "effect": effect, "actions": ["pub", "sub"] }),
-        );
-    }
-    plan.defers_connect_policy = !(needs_default && allows_unmatched);
+    let no_match = NoMatch { allowed_in_emqx: allowed_unmatched_in_emqx, allows: allows_unmatched };
+    no_match.translate(authorization.path("no_match"), uses_server || has_login_rules, plan);
     if plan.settings.contains_key("access.http.acl_url") {
         enable_http_method(plan);
     }
     translate_cache(authorization.take_section("cache"), plan);
     authorization.report_remaining(plan);
     Ok(())
+}
+
+/// The decision about a request that no rule matches.
+struct NoMatch {
+    allowed_in_emqx: bool,
+    allows: bool,
+}
+
+impl NoMatch {
+    /// Adds a last policy. With `needs_default`, it sets `access.default` instead, because that policy would decide before the
+    /// HTTP server, the database or a login's rules are consulted.
+    fn translate(self, subject: String, needs_default: bool, plan: &mut ImportPlan) {
+        let effect = if self.allows { "allow" } else { "deny" };
+        if self.allows != self.allowed_in_emqx {
+            plan.set_with_difference(subject, "access.default", effect, "the skipped rules may have denied something");
+        } else if needs_default {
+            plan.set(subject, "access.default", effect);
+        } else {
+            plan.note(Unchanged, &subject, format!("{effect}, by the policy {}", plan.next_policy_name()));
+            let policy = json!({ "priority": FALLBACK_PRIORITY, "effect": effect, "actions": ["pub", "sub"] });
+            plan.add_policy(&subject, policy);
+        }
+        plan.defers_connect_policy = !(needs_default && self.allows);
+    }
 }
 
 /// Adds `http` to the listeners' authentication methods, without which they do not consult `access.http.acl_url`.
