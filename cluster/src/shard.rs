@@ -41,6 +41,7 @@ use rollcall_schema::roster::ShardPlacement;
 use rollcall_schema::shard::{SetRetained, ShardCommand, shard_command, shard_outcome};
 use rollcall_state::inbox::Inbox;
 use rollcall_state::shard_map::ShardMap;
+use rollcall_util::watch::WatchExt as _;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
 use tokio::time::{sleep, timeout, timeout_at};
 
@@ -222,6 +223,10 @@ impl ShardRouter {
     ) {
         let me = self.env.replica.node_id();
         if position.node() == me {
+            // Permits of an earlier epoch no longer count. The shard's client would learn that only from its first commit.
+            if position.node_epoch() < self.env.replica.epoch().get() {
+                return;
+            }
             return self.client(shard).ordering_permits().wait_for_release(position, connection).await;
         }
         let address = self.env.replica.rpc_address(position.node());
