@@ -48,6 +48,7 @@ const KNOWN_PROGRAMS: &[&str] = &[
     "restore_nodes",
     "rm",
     "roll_back",
+    "sed",
     "sleep",
     "start_nodes",
     "stop_nodes",
