@@ -84,6 +84,9 @@ impl DelayedTask {
     /// Waits if a previous leader has left a claim with a retained message. Its command for that message may still be on its
     /// way, and must not replace a later value. Such a command is refused after one route lease.
     async fn wait_for_previous_attempt(&self) -> Result<(), ClusterError> {
+        // A node that has just been elected may not have applied its predecessor's last claim yet.
+        let committed = self.outbox.shards.read_index(self.outbox.replica.shard_id()).await?;
+        self.outbox.replica.wait_applied(committed).await;
         let claimed = self.outbox.replica.shard().claimed_delayed();
         let has_retained = self.load_messages(claimed)?.0.iter().any(|delayed| delayed.message.retain);
         if has_retained {
