@@ -21,6 +21,7 @@ use rollcall_chaos::net::LinkCondition;
 use rollcall_chaos::run::schedule::FaultKind;
 use rollcall_harness::node::Signal;
 use rollcall_simulator::clock;
+use rollcall_simulator::network::NETWORK;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -53,6 +54,7 @@ const SPLIT_STEP_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long any other wait may take. It only catches hangs.
 const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const SLOW_SOCKET_BUFFER_BYTES: usize = 4 << 10;
 
 /// Runs the clients and the faults, and checks the history. Returns what was compared.
 pub async fn execute(cluster: &mut ChaosCluster) -> anyhow::Result<Vec<(String, u64)>> {
@@ -89,10 +91,28 @@ pub async fn execute(cluster: &mut ChaosCluster) -> anyhow::Result<Vec<(String, 
     clock_jumps.abort();
     stop_subscribers.send_replace(true);
     subscribers.await;
+    record_slow_links(&recorder, cluster.size());
     let counts = check(&recorder.take())?;
     gather::wait_for_identical_replicas(cluster).await?;
     logs::check_that_only_damaged_nodes_repair(&Default::default(), cluster.size())?;
     Ok(counts)
+}
+
+/// Records a fault for the whole run if the sockets' buffers make all links slow. Nodes then report their links as faulty and keep
+/// transferring leadership, and the deadline is promised only for a healthy cluster.
+fn record_slow_links(recorder: &RunRecorder, node_count: usize) {
+    if NETWORK.lock().socket_buffer_bytes.is_some_and(|bytes| bytes <= SLOW_SOCKET_BUFFER_BYTES) {
+        let now = recorder.now();
+        let span = FaultSpan {
+            fault: FaultKind::Slow,
+            nodes: (0..node_count).collect(),
+            cut_peer: None,
+            started_at: Duration::ZERO,
+            healed_at: now,
+            recovered_at: now,
+        };
+        recorder.update(|history| history.spans.insert(0, span));
+    }
 }
 
 fn check(history: &RunHistory) -> anyhow::Result<Vec<(String, u64)>> {
