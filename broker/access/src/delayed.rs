@@ -70,7 +70,9 @@ impl ListenerAccessControl {
             let by_policy = self.directory.rules().permissions(ordinary, false).policy_decision(request);
             return Some(!principal.is_superuser && by_policy.is_none());
         }
-        self.uses_only_policies.then_some(false)
+        // A connection keeps its default after a reload. What that has allowed must not be dropped for the earlier change.
+        let has_own_default = self.uses_only_policies || self.allows_by_default != self.directory.allows_by_default();
+        has_own_default.then_some(self.allows_by_default)
     }
 }
 

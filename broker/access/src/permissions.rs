@@ -120,8 +120,7 @@ impl ClientPermissions {
             let matches = policy.matches_publish(topic, message.qos, message.retain);
             match policy.effect {
                 PolicyEffect::Allow => matches || (policy.publish && policy.could_match_unresolved(topic)),
-                // Its unresolved resources were widened, and may deny more than they did with their values.
-                PolicyEffect::Deny => matches && !policy.could_match_unresolved(topic),
+                PolicyEffect::Deny => matches && policy.matches_without_widening(topic),
             }
         });
         deciding.map_or(!self.allows_by_default, |policy| policy.effect == PolicyEffect::Deny)

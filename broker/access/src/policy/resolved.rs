@@ -90,6 +90,15 @@ impl ResolvedPolicy {
         resources.any(|resource| topic::matches(&with_wildcards_for_variables(&resource), topic))
     }
 
+    /// Returns whether a topic that a deny policy matches is matched by more than the wildcards that replace its unresolved
+    /// variables. Those may deny more than the variables' values did.
+    pub fn matches_without_widening(&self, topic: &str) -> bool {
+        let widened: Vec<_> =
+            self.unresolved_resources.iter().map(|resource| with_wildcards_for_variables(resource)).collect();
+        self.matches_all_topics
+            || self.resources.iter().any(|resource| !widened.contains(resource) && topic::matches(resource, topic))
+    }
+
     pub fn matches_receive(&self, topic: &str, qos: QoS, retain: bool) -> bool {
         self.receive && self.matches_message(topic, qos, retain)
     }
