@@ -49,6 +49,8 @@ pub struct ImportPlan {
     /// Whether the written configuration denies all connections, and the upload ends with a policy that allows them. No
     /// client can then connect before all rules are in place.
     pub defers_connect_policy: bool,
+    /// Whether a policy must protect `$events/…` even if no other one is imported.
+    pub needs_event_policy: bool,
     /// The names of the listeners added so far.
     pub listeners: Vec<String>,
     /// The listeners to which `add_policy` currently restricts new policies. Empty means all.
@@ -269,7 +271,7 @@ impl ImportPlan {
                 "none is taken over, so a node listens on 127.0.0.1:1883",
             );
         }
-        if !self.policies.is_empty() {
+        if !self.policies.is_empty() || self.needs_event_policy {
             let resources = topic::EVENT_TOPIC_ROOTS.map(|events| format!("{events}/#"));
             let events = json!({
                 "priority": RULE_PRIORITY - 1, "effect": "deny", "actions": ["sub"], "resources": resources, "match": "within",
@@ -285,14 +287,14 @@ impl ImportPlan {
             );
         }
         let has_rules = !self.policies.is_empty() || !self.block_rules.is_empty();
+        // The rules in the response to an HTTP login let a client connect without any policy.
+        let has_http_login = self.settings.contains_key("access.http.url");
         if self.defers_connect_policy {
-            self.set_with_difference(
-                "connecting",
-                "access.default",
-                "deny",
-                "nobody can connect until the import with --url is done",
-            );
-        } else if has_rules {
+            let exception = if has_http_login { ", unless the response to its HTTP login has an acl" } else { "" };
+            let difference = format!("nobody can connect until the import with --url is done{exception}");
+            self.set_with_difference("connecting", "access.default", "deny", &difference);
+        }
+        if has_rules && (has_http_login || !self.defers_connect_policy) {
             self.note(
                 ImportOutcome::MorePermissive,
                 "policies and block rules",

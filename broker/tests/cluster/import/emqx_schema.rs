@@ -317,11 +317,14 @@ async fn no_policy_for_everybody_hides_the_rules_of_a_login() {
     for (authorization, default) in [
         ("no_match = allow, sources = []", "allow"),
         ("no_match = deny, sources = []", "deny"),
-        (r#"no_match = deny, sources = [{ type = file, rules = "{allow, all}." }]"#, "allow"),
+        (r#"no_match = allow, sources = [{ type = file, rules = "{deny, all}." }]"#, "deny"),
+        (r#"no_match = deny, sources = [{ type = file, rules = "{allow, all}." }, { type = ldap }]"#, "allow"),
     ] {
         let import = EmqxImport::run(&format!("{login}\nauthorization {{ {authorization} }}")).await;
         import.assert_settings(&[("access.default", default)]);
         assert!(!import.report.contains("by the policy"), "{}", import.report);
+        assert!(!import.report.contains("EMQX checked its acl first"), "{}", import.report);
+        import.assert_reported("DIFFERENT", &["keeps clients from reading who connects"]);
     }
 }
 

@@ -15,6 +15,9 @@ use crate::import::source::PathResolver;
 /// The rule that is imported if `acl.conf` is missing: the deny rule of a new EMQX installation.
 const DEFAULT_ACL_RULES: &str = r##"{deny, all, subscribe, ["$SYS/#", {eq, "#"}, {eq, "+/#"}]}."##;
 
+const LOGIN_RULES_COME_LAST: &str =
+    "EMQX checked its acl first. Now the imported policies come first, and can allow or deny against it";
+
 /// Translates the `authorization` section and the rules of its sources.
 pub fn translate(
     mut authorization: HoconSection,
@@ -22,18 +25,15 @@ pub fn translate(
     root: &PathResolver,
     plan: &mut ImportPlan,
 ) -> Result<(), ImportError> {
-    let emqx_deny_action = authorization.take_choice("deny_action", &["ignore", "disconnect"], plan);
-    let deny_action = if emqx_deny_action == Some("disconnect") { "disconnect" } else { "drop" };
-    plan.set(authorization.path("deny_action"), "access.deny_action", deny_action);
-    let mut allowed_unmatched_in_emqx =
-        authorization.take_choice("no_match", &["allow", "deny"], plan) == Some("allow");
-    let mut allows_unmatched = allowed_unmatched_in_emqx;
+    translate_deny_action(&mut authorization, plan);
+    let allows = authorization.take_choice("no_match", &["allow", "deny"], plan) == Some("allow");
+    let mut no_match = NoMatch { allowed_in_emqx: allows, allows };
+    let mut is_decided = false;
     let mut uses_server = false;
     // EMQX checks the `acl` of an HTTP login's response first. Here it comes after the policies, and before the default.
     let has_login_rules = plan.settings.contains_key("access.http.url");
     let policy_count_before_sources = plan.policies.len();
-    let mut sources = authorization.take_section("sources").into_children().into_iter().peekable();
-    while let Some((_, mut source)) = sources.next() {
+    for (_, mut source) in authorization.take_section("sources").into_children() {
         let kind = source.take_text("type").unwrap_or_default();
         let subject = format!("{source} ({kind})");
         let policy_count_before = plan.policies.len();
@@ -42,18 +42,20 @@ pub fn translate(
                 plan.note(Skipped, subject, "it is switched off");
                 continue;
             }
+            _ if is_decided => {
+                plan.note(Skipped, subject, "an earlier rule decides every request");
+                continue;
+            }
             _ if uses_server => {
                 plan.note(Skipped, subject, "no rules can come after the server: what it ignores is denied");
-                allows_unmatched = false;
+                no_match.allows = false;
                 continue;
             }
             "file" => {
                 let mut rules = read_acl_file(&mut source, root, plan)?;
-                let may_end_with_default = has_login_rules && sources.peek().is_none();
-                if let Some((line, _)) = rules.pop_if(|(_, rule)| may_end_with_default && allows_everything(rule)) {
-                    plan.note(Unchanged, format!("acl.conf:{line}"), "it replaces no_match, as access.default");
-                    allowed_unmatched_in_emqx = true;
-                    allows_unmatched = true;
+                if has_login_rules && let Some(allows) = take_rule_for_everything(&mut rules, plan) {
+                    no_match = NoMatch { allowed_in_emqx: allows, allows };
+                    is_decided = true;
                 }
                 translate_acl_rules(&source, rules, plan).map(Ok)?
             }
@@ -81,10 +83,9 @@ pub fn translate(
         source.report_remaining(plan);
     }
     if has_login_rules && plan.policies.len() > policy_count_before_sources {
-        let result = "if it has an acl, that now counts only where no imported policy matches. EMQX checked it first";
-        plan.note(MorePermissive, "the response to an HTTP login", result);
+        plan.note(MorePermissive, "the response to an HTTP login", LOGIN_RULES_COME_LAST);
     }
-    let no_match = NoMatch { allowed_in_emqx: allowed_unmatched_in_emqx, allows: allows_unmatched };
+    plan.needs_event_policy = has_login_rules && !uses_server;
     no_match.translate(authorization.path("no_match"), uses_server || has_login_rules, plan);
     if plan.settings.contains_key("access.http.acl_url") {
         enable_http_method(plan);
@@ -92,6 +93,12 @@ pub fn translate(
     translate_cache(authorization.take_section("cache"), plan);
     authorization.report_remaining(plan);
     Ok(())
+}
+
+fn translate_deny_action(authorization: &mut HoconSection, plan: &mut ImportPlan) {
+    let emqx_deny_action = authorization.take_choice("deny_action", &["ignore", "disconnect"], plan);
+    let deny_action = if emqx_deny_action == Some("disconnect") { "disconnect" } else { "drop" };
+    plan.set(authorization.path("deny_action"), "access.deny_action", deny_action);
 }
 
 /// The decision about a request that no rule matches.
@@ -168,9 +175,14 @@ fn invalid_rule(source: &HoconSection, line: usize) -> ImportError {
     ImportError::input(format!("acl.conf of {source}"), format!("line {line}: this is not a rule"))
 }
 
-/// Returns whether the rule is `{allow, all}`.
-fn allows_everything(rule: &ErlangTerm) -> bool {
-    rule.tuple() == [ErlangTerm::Atom("allow".into()), ErlangTerm::Atom("all".into())]
+/// Removes the first `{allow, all}` or `{deny, all}` and the rules after it, which are never reached. Returns whether it allows.
+fn take_rule_for_everything(rules: &mut Vec<(usize, ErlangTerm)>, plan: &mut ImportPlan) -> Option<bool> {
+    let is_rule =
+        |rule: &ErlangTerm, effect: &str| rule.tuple() == [effect, "all"].map(|name| ErlangTerm::Atom(name.into()));
+    let position = rules.iter().position(|(_, rule)| is_rule(rule, "allow") || is_rule(rule, "deny"))?;
+    let (line, rule) = rules.drain(position..).next()?;
+    plan.note(Unchanged, format!("acl.conf:{line}"), "it replaces no_match and all later rules, as access.default");
+    Some(is_rule(&rule, "allow"))
 }
 
 /// Adds the rules of an `acl.conf` source as policies.
