@@ -28,11 +28,8 @@ async fn imported_emqx_keeps_passwords_permissions_and_retained_messages() {
     machine.export_emqx("export", &(tls + include_str!("cluster.hocon")));
 
     let written = machine.write_configuration("emqx").await;
-    assert_contains_all(
-        section_under(&written.0, "TAKEN OVER"),
-        &["users: 4", "block rules: 6", "connect_rate = 500", "\"8MiB\""],
-    );
-    assert_contains_all(section_under(&written.0, "DIFFERENT"), &["acl.conf:2", "acl.conf:3"]);
+    assert_contains_all(section_under(&written.0, "TAKEN OVER"), &["users: 4", "block rules: 6", "\"8MiB\""]);
+    assert_contains_all(section_under(&written.0, "DIFFERENT"), &["acl.conf:2", "acl.conf:3", "connect_rate = 500"]);
     let left_out = ["mysql", "tcp.tenant", "acceptors", "rules.alarm", "emqx_psk", "retired", "default password"];
     assert_contains_all(section_under(&written.0, "LEFT OUT"), &left_out);
     assert_contains_all(section_under(&written.0, "ALLOWS MORE"), &["^[0-9]+$", "wildcard_subscription"]);
