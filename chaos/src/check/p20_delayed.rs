@@ -6,14 +6,9 @@ use std::time::Duration;
 
 use crate::check::verdict::Verdict;
 use crate::history::delayed::{DELAYED_SUBSCRIBER_COUNT, DelayedAnswer, DelayedHistory, DelayedRecord};
-use crate::history::{RunHistory, RunTime, TimeLimit};
+use crate::history::{RunHistory, RunTime};
 use crate::run::schedule::FaultKind;
 
-/// How much too early a message may arrive. A node's estimate of log time is only as exact as a commit is fast, which a
-/// busy machine prevents.
-const EARLY_TOLERANCE: TimeLimit = TimeLimit { simulated: Duration::ZERO, real: EARLY_TOLERANCE_UNDER_FAULTS };
-/// The same if there was a fault while the message was waiting. P12 has this tolerance too.
-const EARLY_TOLERANCE_UNDER_FAULTS: Duration = Duration::from_millis(300);
 const PROMISED_MAX_LATENESS: Duration = Duration::from_secs(1);
 /// How long after the recovery from a fault its retries and timeouts may still delay a message.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
@@ -67,13 +62,8 @@ fn check_deliveries(history: &RunHistory, subscriber: usize, verdict: &mut Verdi
             DelayedAnswer::Missing => {}
         }
         let Some(arrival) = arrival else { continue };
-        let tolerance = if history.had_any_fault(message.sent_at.saturating_sub(SETTLE_TIME), arrival.at) {
-            EARLY_TOLERANCE_UNDER_FAULTS
-        } else {
-            history.time_allowed(EARLY_TOLERANCE)
-        };
         let early_by = message.earliest_due_at().saturating_sub(arrival.at);
-        verdict.add_violations((early_by > tolerance).into(), || format!("{} was {early_by:.2?} early", description()));
+        verdict.add_violations((!early_by.is_zero()).into(), || format!("{} was {early_by:.2?} early", description()));
     }
 }
 
@@ -213,15 +203,11 @@ mod tests {
     }
 
     #[test]
-    fn fault_excuses_only_a_slightly_early_message() {
-        for (arrived_ms, fault, violations) in [
-            (2_800, FaultKind::Kill, 0),
-            (2_800, FaultKind::ClockJump, ALL_SUBSCRIBERS),
-            (2_500, FaultKind::Kill, ALL_SUBSCRIBERS),
-        ] {
-            let mut history = history_of(vec![accepted(1)], &[(0, arrived_ms)]);
+    fn no_fault_excuses_an_early_message() {
+        for fault in [FaultKind::Kill, FaultKind::Slow, FaultKind::ClockJump] {
+            let mut history = history_of(vec![accepted(1)], &[(0, 2_999)]);
             history.spans.push(fault_span(fault, &[0], 1, 2));
-            assert_violations(&history, violations, "early");
+            assert_violations(&history, ALL_SUBSCRIBERS, "early");
         }
     }
 

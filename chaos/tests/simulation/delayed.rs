@@ -41,9 +41,9 @@ const FAULT_GAP_MS: std::ops::Range<u64> = 200..800;
 /// How often a fault hits the leader of [`DELAYING_GROUP`], and not a random node or the one that splits.
 const LEADER_TARGET_PROBABILITY: f64 = 0.6;
 /// The broker's margin on each delay, and the time that it takes to store a message.
-const DUE_MARGIN: Duration = Duration::from_millis(120);
+const DUE_MARGIN: Duration = Duration::from_millis(420);
 /// A leader checks for due messages at each multiple of this time.
-const LEADER_TICK_MS: u64 = 250;
+const LEADER_TICK_MS: u64 = 50;
 /// About as long as it takes to claim, route and confirm a batch.
 const MAX_BATCH_TIME_MS: u64 = 80;
 const CLOCK_JUMP_GAP_MS: std::ops::Range<u64> = 300..2_500;
@@ -99,7 +99,7 @@ pub async fn execute(cluster: &mut ChaosCluster) -> anyhow::Result<Vec<(String, 
 }
 
 /// Records a fault for the whole run if the sockets' buffers make all links slow. Nodes then report their links as faulty and keep
-/// transferring leadership, and the deadline is promised only for a healthy cluster.
+/// transferring leadership, and the deadline is promised only for a healthy cluster. All other checks still apply.
 fn record_slow_links(recorder: &RunRecorder, node_count: usize) {
     if NETWORK.lock().socket_buffer_bytes.is_some_and(|bytes| bytes <= SLOW_SOCKET_BUFFER_BYTES) {
         let now = recorder.now();

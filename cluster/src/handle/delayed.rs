@@ -20,8 +20,9 @@ use crate::replica::RosterReplica;
 use crate::shard::delayed::listing::serve_delayed_messages;
 use crate::shard::{PublishSource, ShardResponseFuture, ShardRouter};
 
-/// This is added to every delay. A leader's estimate of log time lags by about one commit, and the next leader's may lag less.
-const LOG_TIME_MARGIN_MS: u64 = 100;
+/// This is added to every delay, so that no message is early. A leader's estimate of log time lags by about one commit, which
+/// takes hundreds of milliseconds on slow links. The leader that publishes the message may lag less.
+const LOG_TIME_MARGIN_MS: u64 = 400;
 /// Delayed messages take at most this fraction (1/N) of the disk. They can only leave it by being stored in inboxes, so they
 /// must not fill it.
 const DISK_SHARE_DIVISOR: u64 = 8;

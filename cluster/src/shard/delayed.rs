@@ -18,6 +18,8 @@ use crate::node::clock::next_tick;
 
 /// How often the first due time is checked. The shard's cleanup has the same ticks, so an idle node wakes up no more often.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often it is checked once that time is less than [`POLL_INTERVAL`] away.
+const DUE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum time between two batches. Each gets as many messages as `delayed.max_publish_rate` allows for the time since the
 /// previous one. So batches are small and hardly delay other clients, and only grow where commits are slow.
 const MIN_BATCH_INTERVAL: Duration = Duration::from_millis(5);
@@ -35,8 +37,10 @@ pub(crate) struct DelayedTask {
 impl LeaderTask for DelayedTask {
     async fn step(&mut self) {
         let first = self.outbox.replica.shard().first_delayed();
-        if first.is_none_or(|first| first.due_at() > self.outbox.replica.log_time_now()) {
-            return next_tick(POLL_INTERVAL).await;
+        let now = self.outbox.replica.log_time_now();
+        let until_due = first.map_or(Duration::MAX, |first| Duration::from_millis(first.due_at().since(now)));
+        if !until_due.is_zero() {
+            return next_tick(if until_due < POLL_INTERVAL { DUE_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
         let leases = self.outbox.shards.env.leases.clone();
         // Without a lease, this node may be cut off while another leader publishes later messages. Giving up the batch makes
