@@ -392,9 +392,13 @@ impl ListenerAccessControl {
 
     /// Returns whether the client's own token or rows, or else the default, allow its will.
     pub fn allows_without_policy(&self, principal: Principal<'_>, topic: &str, qos: QoS, retain: bool) -> bool {
+        self.own_permissions(principal).may_publish(topic, qos, retain)
+    }
+
+    /// Returns what a client would be allowed if the cluster had no policies.
+    pub(crate) fn own_permissions(&self, principal: Principal<'_>) -> ClientPermissions {
         let no_rules = CompiledRules::default().with_tenants(self.directory.cluster.has_tenants());
-        let permissions = no_rules.permissions(principal, self.allows_unmatched_wills());
-        permissions.may_publish(topic, qos, retain)
+        no_rules.permissions(principal, self.allows_unmatched_wills())
     }
 
     /// Returns whether an accepted will stays allowed if no policy matches it. An authorizer is not asked again.

@@ -61,18 +61,22 @@ impl ListenerAccessControl {
         let request = publish_request(message);
         // The account may no longer be a superuser's when the message is due.
         let ordinary = Principal { is_superuser: false, ..principal };
-        let no_rules = CompiledRules::default().with_tenants(self.directory.cluster.has_tenants());
-        if let Some(by_own_rules) = no_rules.permissions(ordinary, false).policy_decision(request) {
+        if let Some(by_own_rules) = self.own_permissions(ordinary).policy_decision(request) {
             return Some(by_own_rules);
         }
+        // Nothing else was consulted for a superuser, or if a policy has decided.
+        let was_unmatched = || {
+            !principal.is_superuser
+                && self.directory.rules().permissions(ordinary, false).policy_decision(request).is_none()
+        };
         if self.has_authorizer() {
-            // The authorizer has allowed the message only if it was asked.
-            let by_policy = self.directory.rules().permissions(ordinary, false).policy_decision(request);
-            return Some(!principal.is_superuser && by_policy.is_none());
+            return Some(was_unmatched());
+        }
+        if self.uses_only_policies {
+            return Some(false);
         }
         // A connection keeps its default after a reload. What that has allowed must not be dropped for the earlier change.
-        let has_own_default = self.uses_only_policies || self.allows_by_default != self.directory.allows_by_default();
-        has_own_default.then_some(self.allows_by_default)
+        (self.allows_by_default && !self.directory.allows_by_default() && was_unmatched()).then_some(true)
     }
 }
 

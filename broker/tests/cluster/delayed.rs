@@ -9,12 +9,14 @@ use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::access::{BCRYPT_HASH, PASSWORD, connack_reason, put, wait_for_warnings};
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
 use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::fleet::{DeviceTestCluster, PRODUCT_KEY};
 use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::PROFILE;
 use crate::credentials::{JWT_SECRET, sign_jwt};
+use crate::devices::device;
 
 const DELAYS_ON: &str = "listeners.tcp.delayed_publishing=true";
 
@@ -136,6 +138,36 @@ async fn claims_of_the_token_still_count_when_the_message_is_due() {
     .await;
     save(&cluster, "policies/rest", json!({ "priority": 2, "effect": "deny", "actions": ["pub"] })).await;
     assert_eq!(device.next_message(HANG_TIMEOUT).await.topic, "site/north");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_that_is_too_large_to_store_still_meets_the_denials_without_claims() {
+    let cluster = PROFILE.start_with(1, &[DELAYS_ON, &format!("access.jwt.secret={JWT_SECRET}")]).await;
+    let token = sign_jwt(u32::MAX.into(), json!({ "site": "north", "padding": "x".repeat(1_500) }));
+    let mut device = subscriber(&cluster, 0, &ClientOptions::v5("device").credentials("eve", &token), "#").await;
+    for topic in ["door/south", "lamp/south"] {
+        device.publish(&format!("$delayed/3/{topic}"), b"x", QoS::AtLeastOnce).await;
+    }
+    let resources = ["door/+", "door/${Claim.site}", "lamp/${Claim.site}"];
+    save(&cluster, "policies/later", json!({ "effect": "deny", "actions": ["pub"], "resources": resources })).await;
+    assert_eq!(device.next_message(HANG_TIMEOUT).await.topic, "lamp/south");
+}
+
+#[apply(simulated!)]
+async fn messages_of_disabled_and_removed_devices_are_dropped() {
+    let fleet = DeviceTestCluster::start(&PROFILE.prepare(&["listeners.devices.delayed_publishing=true"])).await;
+    let devices = ["disabled", "removed", "kept"].map(device);
+    fleet.register(&devices).await;
+    let mut backend = subscriber(&fleet.cluster, 0, &ClientOptions::v5("backend"), "/+/+/user/update").await;
+    for device in &devices {
+        let topic = format!("$delayed/5//{}/user/update", device.path());
+        fleet.connect(0, device).await.publish(&topic, device.0.as_bytes(), QoS::AtLeastOnce).await;
+    }
+    save(&fleet.cluster, &format!("products/{PRODUCT_KEY}/devices/disabled"), json!({ "state": "Disabled" })).await;
+    let path = format!("/api/v1/products/{PRODUCT_KEY}/devices/removed");
+    let removal = fleet.api().request(Method::DELETE, &path, None).await.expect("HTTP request failed");
+    assert!(removal.status().is_success());
+    assert_eq!(backend.next_message(HANG_TIMEOUT).await.payload, "kept");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,7 @@
 //! Reloading the configuration of a running node.
 
 mod access;
+mod delayed;
 mod secrets;
 mod window;
 
@@ -412,7 +413,7 @@ async fn every_reloadable_key_takes_effect_without_dropping_connections() {
     window::check_max_inflight_key(&mut fixture).await;
     check_dialect_key(&mut fixture).await;
     check_strict_topics_key(&mut fixture).await;
-    check_delayed_publishing_key(&mut fixture).await;
+    delayed::check_delayed_publishing_key(&mut fixture).await;
     check_tcp_keepalive_key(&mut fixture).await;
     check_connection_limit_keys(&mut fixture).await;
     check_authentication_keys(&mut fixture).await;
@@ -457,16 +458,6 @@ async fn every_reloadable_key_takes_effect_without_dropping_connections() {
     );
     fixture.long_lived_client.ping().await;
     check_drain_keys(fixture).await;
-}
-
-async fn check_delayed_publishing_key(fixture: &mut ReloadFixture) {
-    fixture.set(&[("listeners.tcp.delayed_publishing", "true")]).await;
-    let mut client = RawClient::connect(fixture.mqtt(), &ClientOptions::v5("delaying")).await;
-    assert!(!client.subscribe("later", QoS::AtLeastOnce).await.is_error());
-    client.publish("$delayed/1/later", b"x", QoS::AtLeastOnce).await;
-    assert_eq!(client.next_message(HANG_TIMEOUT).await.topic, "later");
-    client.disconnect().await;
-    fixture.unset(&["listeners.tcp.delayed_publishing"]).await;
 }
 
 /// Checks the HTTP tokens and `http.allow_unauthenticated` (set by its former name `http.open`), on a node whose API is

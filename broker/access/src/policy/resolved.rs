@@ -27,6 +27,8 @@ pub struct ResolvedPolicy {
     /// Whether a resource is written with `$tenant/`. The value of a variable does not count.
     pub names_tenants: bool,
     resources: Vec<String>,
+    /// How many of the last `resources` have wildcards in place of unresolved variables.
+    widened_count: usize,
     /// The resources with a variable that has no usable value for this client.
     pub unresolved_resources: Vec<String>,
     qos: Vec<u8>,
@@ -93,10 +95,8 @@ impl ResolvedPolicy {
     /// Returns whether a topic that a deny policy matches is matched by more than the wildcards that replace its unresolved
     /// variables. Those may deny more than the variables' values did.
     pub fn matches_without_widening(&self, topic: &str) -> bool {
-        let widened: Vec<_> =
-            self.unresolved_resources.iter().map(|resource| with_wildcards_for_variables(resource)).collect();
-        self.matches_all_topics
-            || self.resources.iter().any(|resource| !widened.contains(resource) && topic::matches(resource, topic))
+        let resolved = &self.resources[..self.resources.len() - self.widened_count];
+        self.matches_all_topics || resolved.iter().any(|resource| topic::matches(resource, topic))
     }
 
     pub fn matches_receive(&self, topic: &str, qos: QoS, retain: bool) -> bool {
@@ -237,12 +237,19 @@ impl Policy {
                         unresolved_resources.push(resource.clone());
                         unresolved_resources.dedup();
                         if self.effect == PolicyEffect::Deny {
-                            resources.extend(widen_denied_resource(resource, value));
+                            // A value with `/` still denies its own topic.
+                            let without_wildcards = |name: &str| value(name).filter(|text| !text.contains(['+', '#']));
+                            resources.extend(expand_variables(resource, without_wildcards));
                         }
                     }
                 }
             }
         }
+        // An unresolved variable must not make a policy deny less, so it stands for all values.
+        let widened_count = if self.effect == PolicyEffect::Deny { unresolved_resources.len() } else { 0 };
+        resources.extend(
+            unresolved_resources[..widened_count].iter().map(|resource| with_wildcards_for_variables(resource)),
+        );
         ResolvedPolicy {
             origin,
             effect: self.effect,
@@ -253,6 +260,7 @@ impl Policy {
             matches_all_topics,
             names_tenants: self.resources.iter().any(|resource| names_tenants(resource)),
             resources,
+            widened_count,
             unresolved_resources,
             qos: self.qos.clone(),
             retain: self.retain,
@@ -267,13 +275,6 @@ fn names_tenants(resource: &str) -> bool {
 /// Returns whether the resource itself starts with `$`, like `$events/…`, regardless of the values of its variables.
 fn starts_with_literal_dollar(resource: &str) -> bool {
     resource.starts_with('$') && !resource.starts_with("${") || resource.starts_with(ESCAPED_DOLLAR)
-}
-
-/// Returns the filters to deny when a variable has no usable value: `+` in place of each level with a variable, and
-/// also the value itself if it spans several levels.
-fn widen_denied_resource<'a>(resource: &str, value: impl Fn(&str) -> Option<&'a str>) -> impl Iterator<Item = String> {
-    let itself = expand_variables(resource, |name| value(name).filter(|text| !text.contains(['+', '#'])));
-    itself.into_iter().chain([with_wildcards_for_variables(resource)])
 }
 
 /// Replaces each level that has a variable by `+`.
