@@ -287,12 +287,15 @@ impl ImportPlan {
             );
         }
         let has_rules = !self.policies.is_empty() || !self.block_rules.is_empty();
-        // The rules in the response to an HTTP login let a client connect without any policy.
+        // An HTTP login lets a client connect without any policy.
         let has_http_login = self.settings.contains_key("access.http.url");
         if self.defers_connect_policy {
-            let exception = if has_http_login { ", unless the response to its HTTP login has an acl" } else { "" };
-            let difference = format!("nobody can connect until the import with --url is done{exception}");
-            self.set_with_difference("connecting", "access.default", "deny", &difference);
+            let difference = if has_http_login {
+                "finish the import with --url before you move clients: until then, those whom the HTTP server admits can connect, but their messages are dropped"
+            } else {
+                "nobody can connect until the import with --url is done"
+            };
+            self.set_with_difference("connecting", "access.default", "deny", difference);
         }
         if has_rules && (has_http_login || !self.defers_connect_policy) {
             self.note(

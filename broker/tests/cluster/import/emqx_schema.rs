@@ -317,6 +317,7 @@ async fn no_policy_for_everybody_hides_the_rules_of_a_login() {
     for (authorization, default) in [
         ("no_match = allow, sources = []", "allow"),
         ("no_match = deny, sources = []", "deny"),
+        (r##"no_match = allow, sources = [{ type = file, rules = "{deny, all, all, [\"#\"]}." }]"##, "deny"),
         (r#"no_match = allow, sources = [{ type = file, rules = "{deny, all}." }]"#, "deny"),
         (r#"no_match = deny, sources = [{ type = file, rules = "{allow, all}." }, { type = ldap }]"#, "allow"),
     ] {

@@ -175,14 +175,28 @@ fn invalid_rule(source: &HoconSection, line: usize) -> ImportError {
     ImportError::input(format!("acl.conf of {source}"), format!("line {line}: this is not a rule"))
 }
 
-/// Removes the first `{allow, all}` or `{deny, all}` and the rules after it, which are never reached. Returns whether it allows.
+/// Removes the first rule that decides every request, and the rules after it, which are never reached. Returns whether it allows.
 fn take_rule_for_everything(rules: &mut Vec<(usize, ErlangTerm)>, plan: &mut ImportPlan) -> Option<bool> {
-    let is_rule =
-        |rule: &ErlangTerm, effect: &str| rule.tuple() == [effect, "all"].map(|name| ErlangTerm::Atom(name.into()));
-    let position = rules.iter().position(|(_, rule)| is_rule(rule, "allow") || is_rule(rule, "deny"))?;
-    let (line, rule) = rules.drain(position..).next()?;
+    let (position, allows) =
+        rules.iter().enumerate().find_map(|(position, (_, rule))| Some((position, decision_for_everything(rule)?)))?;
+    let (line, _) = rules.drain(position..).next()?;
     plan.note(Unchanged, format!("acl.conf:{line}"), "it replaces no_match and all later rules, as access.default");
-    Some(is_rule(&rule, "allow"))
+    Some(allows)
+}
+
+/// Returns whether a rule such as `{deny, all}` or `{allow, all, all, ["#"]}` allows, or `None` if it does not match every request.
+fn decision_for_everything(rule: &ErlangTerm) -> Option<bool> {
+    let is_atom = |term: &ErlangTerm, name: &str| *term == ErlangTerm::Atom(name.into());
+    let has_all_topics = |topics: &ErlangTerm| {
+        is_atom(topics, "all") || topics.list().is_some_and(|list| list.iter().any(|topic| topic.text() == Some("#")))
+    };
+    let (effect, principal) = match rule.tuple() {
+        [effect, principal] => (effect, principal),
+        [effect, principal, action, topics] if is_atom(action, "all") && has_all_topics(topics) => (effect, principal),
+        _ => return None,
+    };
+    let allows = is_atom(effect, "allow");
+    (is_atom(principal, "all") && (allows || is_atom(effect, "deny"))).then_some(allows)
 }
 
 /// Adds the rules of an `acl.conf` source as policies.
