@@ -1,7 +1,7 @@
 //! Measures what delayed messages cost while they wait, how late they arrive, and how a burst of them affects other clients.
-//! Exits with 0 only if memory, lateness and that effect stay within their limits.
+//! Exits with 0 only if memory, idle CPU time, lateness and that effect stay within their limits.
 //!
-//! `cargo run --profile bench -p rollcall-tools -- delayed`
+//! `cargo run --release -p rollcall-tools -- delayed`
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -19,6 +19,9 @@ use tokio::time::{interval, sleep, sleep_until};
 const PAYLOAD_BYTES: usize = 100;
 /// How long each figure without a natural end is measured.
 const MEASURING_TIME: Duration = Duration::from_secs(15);
+/// How many times the CPU time of an empty idle cluster the one with waiting messages may use. The excess allows for noise.
+const MAX_IDLE_CPU_RATIO: f64 = 1.2;
+const IDLE_TIME: Duration = Duration::from_secs(60);
 const STEADY_DELAY: Duration = Duration::from_secs(2);
 /// At the steady rate of 1,000 a second, this many messages are sent every 10 ms.
 const STEADY_BATCH: u32 = 10;
@@ -56,15 +59,15 @@ pub async fn run(arguments: DelayedArgs) -> ExitCode {
     let cluster = TestCluster::start_with(arguments.nodes, &settings).await;
     let mut backend = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("backend").keep_alive(0)).await;
 
-    report_idle(&cluster, "nothing waits").await;
     let started_at = Instant::now();
     backend.publish_all((0..arguments.waiting).map(|number| delayed(86_400, &format!("later/{number}"), 0))).await;
     println!("stored {} messages in {:.1?}", arguments.waiting, started_at.elapsed());
-    report_idle(&cluster, "they wait").await;
+    let empty_cluster = TestCluster::start_with(arguments.nodes, &settings).await;
+    let mut is_within_limits = compare_idle(&cluster, empty_cluster).await <= MAX_IDLE_CPU_RATIO;
 
     let lateness = measure_lateness(&cluster, &mut backend).await;
     println!("lateness at 1,000 a second: {lateness}");
-    let mut is_within_limits = lateness.quantile(1.0) <= MAX_LATENESS;
+    is_within_limits &= lateness.quantile(1.0) <= MAX_LATENESS;
     for options in [ClientOptions::v5("live"), ClientOptions::v5("stored").persistent()] {
         is_within_limits &=
             measure_burst(&cluster, &mut backend, options, arguments.burst).await <= arguments.max_ratio;
@@ -92,19 +95,29 @@ fn last_node(cluster: &TestCluster) -> SocketAddr {
     cluster.nodes[cluster.nodes.len() - 1].mqtt()
 }
 
-async fn report_idle(cluster: &TestCluster, state: &str) {
+/// Returns how many times the CPU time of `empty` the cluster with waiting messages uses. Both are measured during the same time,
+/// because the cost of an idle node's wake-ups varies with the state of the machine.
+async fn compare_idle(waiting: &TestCluster, empty: TestCluster) -> f64 {
     // Snapshots and the return of freed memory come first.
     sleep(MEASURING_TIME).await;
+    let (with_messages, without) =
+        tokio::join!(report_idle(waiting, "they wait"), report_idle(&empty, "nothing waits"));
+    with_messages.div_duration_f64(without)
+}
+
+/// Prints what an idle cluster uses, and returns its CPU time.
+async fn report_idle(cluster: &TestCluster, state: &str) -> Duration {
     let total_cpu_time = || cluster.nodes.iter().map(|node| cpu_time(node.pid())).sum::<Duration>();
     let before = total_cpu_time();
-    sleep(MEASURING_TIME).await;
-    let cpu_per_second = (total_cpu_time() - before).div_duration_f64(MEASURING_TIME);
+    sleep(IDLE_TIME).await;
+    let used = total_cpu_time() - before;
     let memory_bytes = cluster.nodes.iter().map(|node| resident_memory_bytes(node.pid())).max().unwrap_or(0);
     println!(
         "idle while {state}: {:.1} ms of CPU time a second, at most {} MiB a node",
-        cpu_per_second * 1e3,
+        used.div_duration_f64(IDLE_TIME) * 1e3,
         memory_bytes >> 20
     );
+    used
 }
 
 /// Returns how long after its delay each of a steady stream of messages reaches a persistent session.
