@@ -164,7 +164,7 @@ pub(crate) async fn cancel_page(
     let page = cluster.delayed().list(selection, after, paging::MAX_PAGE_SIZE).await?;
     let ids: Vec<DelayedId> = page.messages.into_iter().map(|delayed| delayed.id).collect();
     let listed = ids.len() as u64;
-    let cancelled = if ids.is_empty() { 0 } else { cluster.delayed().cancel(ids).await? };
+    let cancelled = cluster.delayed().cancel(ids).await?;
     Ok(CancelledPage { cancelled, too_late: listed - cancelled, next: page.next })
 }
 

@@ -56,7 +56,7 @@ const AWAITING_RELEASE: SessionLimit = SessionLimit {
     emqx_default: 100,
     default_row: (MorePermissive, "100 in EMQX; session.receive_maximum is 256, and counts QoS 1 too"),
 };
-const INFLIGHT: SessionLimit = SessionLimit {
+const INFLIGHT_MESSAGES: SessionLimit = SessionLimit {
     path: "mqtt.max_inflight",
     key: "session.max_inflight",
     parse: convert::parse_count,
@@ -99,7 +99,7 @@ pub fn translate(config: &mut HoconSection, listeners: &[ImportedListener], plan
     let connect_timeout = take(&CONNECT_TIMEOUT);
     let topic_aliases = take(&TOPIC_ALIASES);
     let awaiting_release = take(&AWAITING_RELEASE);
-    let inflight = take(&INFLIGHT);
+    let inflight = take(&INFLIGHT_MESSAGES);
     let queue = take(&QUEUE_LENGTH);
 
     connect_timeout.set_unless_default(plan, |ms| convert::clamp_duration(ms, 100..=600_000));

@@ -121,10 +121,12 @@ impl SettingsTranslator<'_> {
 
     /// EMQX prefers the older `keepalive_backoff` while `keepalive_multiplier` has its default.
     fn remove_replaced_multiplier(&mut self, section: &mut HoconSection) {
-        const MULTIPLIER: &str = "mqtt.keepalive_multiplier";
-        const BACKOFF: &str = "mqtt.keepalive_backoff";
-        if section.peek(MULTIPLIER).is_some_and(|value| value.parse::<f64>() == Ok(1.5)) && section.contains(BACKOFF) {
-            self.plan.note(Unchanged, section.take_section(MULTIPLIER), format!("{BACKOFF} takes precedence"));
+        const MULTIPLIER_KEY: &str = "mqtt.keepalive_multiplier";
+        const BACKOFF_KEY: &str = "mqtt.keepalive_backoff";
+        if section.peek(MULTIPLIER_KEY).is_some_and(|value| value.parse::<f64>() == Ok(1.5))
+            && section.contains(BACKOFF_KEY)
+        {
+            self.plan.note(Unchanged, section.take_section(MULTIPLIER_KEY), format!("{BACKOFF_KEY} takes precedence"));
         }
     }
 

@@ -21,7 +21,7 @@ use super::{MAX_CLIENTS, keep_first_of_each_tenant};
 /// A queue needs attention if it is fuller than this in two scans in a row.
 const FILLING_PERCENT: u8 = 25;
 /// The queue of a connected client also does if a message has waited for this long.
-const MAX_WAIT: Duration = Duration::from_secs(60);
+const MAX_MESSAGE_WAIT_TIME: Duration = Duration::from_secs(60);
 /// The queue of an offline client no longer does once it has got no message for this long.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(5 * 60);
 
@@ -99,7 +99,7 @@ impl LagDetector {
                 behind = wait_of_oldest(cluster, &client_id, session);
             }
             let is_lagging = if is_online {
-                is_filling || behind >= MAX_WAIT
+                is_filling || behind >= MAX_MESSAGE_WAIT_TIME
             } else {
                 is_filling
                     && now.since(watched.grown_at) < MAX_IDLE_TIME
