@@ -274,7 +274,8 @@ impl Cluster {
         });
         let server = build_node_service(&node, join_handler, &shards, group_dispatchers, &drain_requested);
         let supervisor = &node.config.supervisor;
-        let checkpoints = node.downtime_clock.clone().write_checkpoints(node.replica.clock().clone());
+        let checkpoints =
+            node.downtime_clock.clone().write_checkpoints(node.replica.clock().clone(), node.replica.epoch());
         supervisor.spawn("clock checkpoints", checkpoints);
         spawn_liveness_tasks(&node, barrier.clone());
         supervisor.spawn("maintenance", build_maintenance_task(&node, roster, &proposals).run());

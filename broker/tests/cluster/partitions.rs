@@ -417,3 +417,31 @@ async fn downtime_of_a_majority_does_not_shorten_a_grace_that_starts_after_it() 
     let grace = wait_for_event("client.offline").await - disconnected_at;
     assert!(grace > Duration::from_millis(9_500), "{grace:?}");
 }
+
+#[apply(simulated!)]
+async fn restarted_node_agrees_with_the_others_on_the_log_time_in_its_checkpoint() {
+    let mut cluster = PROFILE.start(3).await;
+    let restarted = cluster.follower().await;
+    let path = cluster.nodes[restarted].spec.data_dir.join("clock");
+    let read_checkpoint = || std::fs::read_to_string(&path).expect("failed to read the checkpoint");
+    let lead_over_uptime_ms = |checkpoint: &str| {
+        let number = |index| checkpoint.split(' ').nth(index).and_then(|word| word.parse::<u64>().ok());
+        number(0).expect("there is no log time") - number(2).expect("there is no uptime")
+    };
+    let first = read_checkpoint();
+    let mut last = first.clone();
+    for round in 0..3 {
+        // The connect is the last entry, which the node replays half a second later.
+        let options = ClientOptions::v5(format!("pump-{round}"));
+        let mut pump = RawClient::connect(cluster.nodes[restarted].mqtt(), &options).await;
+        assert!(!pump.is_closed_within(Duration::from_millis(500)).await);
+        cluster.nodes[restarted].kill();
+        cluster.nodes[restarted].spawn();
+        cluster.wait_until_ready(restarted).await;
+        last = until("the node has written a new checkpoint", HANG_TIMEOUT, || async {
+            Some(read_checkpoint()).filter(|checkpoint| *checkpoint != last).ok_or_else(|| last.clone())
+        })
+        .await;
+    }
+    assert!(lead_over_uptime_ms(&first).abs_diff(lead_over_uptime_ms(&last)) < 250, "{first}{last}");
+}

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use rollcall_schema::ids::LogTime;
+use rollcall_schema::ids::{LogTime, NodeEpoch};
 use rollcall_util::clock::{boottime, wall_ms};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::node::blocking::run_blocking;
@@ -140,7 +141,16 @@ impl DowntimeClock {
     }
 
     /// Writes a checkpoint, and another whenever a clock has drifted or jumped. Never returns.
-    pub(crate) async fn write_checkpoints(self: Arc<Self>, clock: Arc<LogClock>) {
+    pub(crate) async fn write_checkpoints(
+        self: Arc<Self>,
+        clock: Arc<LogClock>,
+        mut epoch: watch::Receiver<NodeEpoch>,
+    ) {
+        // Until a restarted node has registered, its log clock comes from replayed entries, and lacks the node's own downtime.
+        // A checkpoint of that would fall further behind with each restart, until the voters disagreed about a later downtime.
+        if self.now() != LogTime(0) {
+            drop(epoch.wait_for(|epoch| *epoch != NodeEpoch(0)).await);
+        }
         let started = boottime();
         let mut last_written: Option<ClockCheckpoint> = None;
         loop {
