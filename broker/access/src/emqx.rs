@@ -12,10 +12,20 @@ use rollcall_util::template::{Segment, segments};
 const VARIABLE_TRANSLATIONS: [(&str, &str); 4] =
     [("username", "Username"), ("clientid", "ClientId"), ("cert_common_name", "Certificate.Subject.CN"), ("$", "$")];
 
+/// Which topics the filter `#` matches in a rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WildcardScope {
+    /// As in EMQX up to 5.8.1.
+    AllTopics,
+    /// As in later versions, and in a subscription.
+    WithoutDollarTopics,
+}
+
 /// Collects the topics of one EMQX rule and converts them into policy resources.
 #[derive(Debug)]
 pub struct RuleTopics {
     effect: PolicyEffect,
+    wildcard_scope: WildcardScope,
     /// Whether `${client_attrs.NAME}` can be translated. Only a login response supplies such attributes.
     has_attributes: bool,
     matches_all_topics: bool,
@@ -25,9 +35,10 @@ pub struct RuleTopics {
 }
 
 impl RuleTopics {
-    pub fn new(effect: PolicyEffect) -> Self {
+    pub fn new(effect: PolicyEffect, wildcard_scope: WildcardScope) -> Self {
         RuleTopics {
             effect,
+            wildcard_scope,
             has_attributes: false,
             matches_all_topics: false,
             is_lossless: true,
@@ -50,8 +61,7 @@ impl RuleTopics {
         if let Some(filter) = topic.strip_prefix("eq ") {
             return self.exact.push(literal_resource(filter));
         }
-        // In EMQX's rules, `#` also matches topics that begin with `$`.
-        self.matches_all_topics |= topic == "#";
+        self.matches_all_topics |= topic == "#" && self.wildcard_scope == WildcardScope::AllTopics;
         let Some(resource) = self.translate_topic(topic) else { return };
         // In EMQX, `+` also matches the `#` of a subscription.
         let parent_of_plus = resource.strip_suffix('+').filter(|_| self.effect == PolicyEffect::Deny);

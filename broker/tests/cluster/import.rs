@@ -2,5 +2,6 @@
 
 mod access;
 mod emqx;
+mod emqx_rules;
 mod emqx_schema;
 mod settings;

@@ -118,7 +118,12 @@ impl LegacyHost {
 
     /// Writes `settings` into `dir` and packs that directory as `emqx-export.tar.gz`.
     pub fn export_emqx(&self, dir: &str, settings: &str) {
-        self.write(&format!("{dir}/META.hocon"), "edition = ce\nversion = \"5.8.6\"\n");
+        self.export_emqx_version(dir, "5.8.6", settings);
+    }
+
+    /// Like [`Self::export_emqx`], for another version of EMQX.
+    pub fn export_emqx_version(&self, dir: &str, version: &str, settings: &str) {
+        self.write(&format!("{dir}/META.hocon"), &format!("edition = ce\nversion = \"{version}\"\n"));
         self.write(&format!("{dir}/cluster.hocon"), settings);
         let file = fs::File::create(self.path("emqx-export.tar.gz")).expect("failed to create the archive");
         let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::fast()));

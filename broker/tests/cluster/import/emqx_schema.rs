@@ -326,6 +326,7 @@ async fn no_policy_for_everybody_hides_the_rules_of_a_login() {
         assert!(!import.report.contains("by the policy"), "{}", import.report);
         assert!(!import.report.contains("EMQX checked its acl first"), "{}", import.report);
         import.assert_reported("DIFFERENT", &["keeps clients from reading who connects"]);
+        import.assert_reported(ALLOWS_MORE, &["a rule for # now also allows or denies the topics that begin with $"]);
     }
 }
 

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::server::{AuthServerResponse, ResponseError};
-use crate::emqx::RuleTopics;
+use crate::emqx::{RuleTopics, WildcardScope};
 use crate::{Policy, PolicyAction, PolicyEffect, PolicyError, Proof};
 
 type ResponseFields = Map<String, Value>;
@@ -160,7 +160,7 @@ impl EmqxAclRule {
         }
         let qos = self.qos()?;
         let retain = if actions == [PolicyAction::Subscribe] { None } else { self.retain()? };
-        let mut topics = RuleTopics::new(self.permission).with_attributes();
+        let mut topics = RuleTopics::new(self.permission, WildcardScope::AllTopics).with_attributes();
         self.topic.iter().chain(&self.topics).for_each(|topic| topics.add(topic));
         let policies = topics.into_policies().into_iter().map(|(matching, resources)| {
             let plain = Policy::new(self.permission, PolicyAction::Publish, resources);

@@ -1,5 +1,6 @@
 //! Translates EMQX's authorization sources into policies, preserving the order in which EMQX consults them.
 
+use rollcall_access::emqx::WildcardScope;
 use serde_json::json;
 
 use super::export::EmqxExport;
@@ -9,7 +10,7 @@ use super::term::ErlangTerm;
 use super::{database, http, rule};
 use crate::import::error::ImportError;
 use crate::import::plan::{FALLBACK_PRIORITY, ImportPlan};
-use crate::import::report::ImportOutcome::{MorePermissive, Skipped, Unchanged};
+use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped, Unchanged};
 use crate::import::source::PathResolver;
 
 /// The rule that is imported if `acl.conf` is missing: the deny rule of a new EMQX installation.
@@ -53,11 +54,13 @@ pub fn translate(
             }
             "file" => {
                 let mut rules = read_acl_file(&mut source, root, plan)?;
-                if has_login_rules && let Some(allows) = take_rule_for_everything(&mut rules, plan) {
+                if has_login_rules
+                    && let Some(allows) = take_rule_for_everything(&mut rules, export.wildcard_scope, plan)
+                {
                     no_match = NoMatch { allowed_in_emqx: allows, allows };
                     is_decided = true;
                 }
-                translate_acl_rules(&source, rules, plan).map(Ok)?
+                translate_acl_rules(&source, rules, export.wildcard_scope, plan).map(Ok)?
             }
             "built_in_database" => translate_acl_table(export, plan).map(Ok)?,
             "http" => http::translate(&mut source, "acl_", plan).map(|()| uses_server = true),
@@ -82,9 +85,7 @@ pub fn translate(
         }
         source.report_remaining(plan);
     }
-    if has_login_rules && plan.policies.len() > policy_count_before_sources {
-        plan.note(MorePermissive, "the response to an HTTP login", LOGIN_RULES_COME_LAST);
-    }
+    report_login_rules(plan.policies.len() > policy_count_before_sources, export.wildcard_scope, plan);
     plan.needs_event_policy = has_login_rules && !uses_server;
     no_match.translate(authorization.path("no_match"), uses_server || has_login_rules, plan);
     if plan.settings.contains_key("access.http.acl_url") {
@@ -176,20 +177,32 @@ fn invalid_rule(source: &HoconSection, line: usize) -> ImportError {
 }
 
 /// Removes the first rule that decides every request, and the rules after it, which are never reached. Returns whether it allows.
-fn take_rule_for_everything(rules: &mut Vec<(usize, ErlangTerm)>, plan: &mut ImportPlan) -> Option<bool> {
-    let (position, allows) =
-        rules.iter().enumerate().find_map(|(position, (_, rule))| Some((position, decision_for_everything(rule)?)))?;
-    let (line, _) = rules.drain(position..).next()?;
-    plan.note(Unchanged, format!("acl.conf:{line}"), "it replaces no_match and all later rules, as access.default");
-    Some(allows)
+fn take_rule_for_everything(
+    rules: &mut Vec<(usize, ErlangTerm)>,
+    wildcard_scope: WildcardScope,
+    plan: &mut ImportPlan,
+) -> Option<bool> {
+    let mut decisions = rules.iter().map(|(_, rule)| decision_for_everything(rule, wildcard_scope)).enumerate();
+    if let Some((position, allows)) = decisions.find_map(|(position, allows)| Some((position, allows?))) {
+        let (line, _) = rules.drain(position..).next()?;
+        let result = "it replaces no_match and all later rules, as access.default";
+        plan.note(Unchanged, format!("acl.conf:{line}"), result);
+        return Some(allows);
+    }
+    // As a policy, a last rule that denies `#` would leave nothing for the login to allow.
+    let (line, _) = rules.pop_if(|(_, rule)| decision_for_everything(rule, WildcardScope::AllTopics) == Some(false))?;
+    let difference =
+        "it replaces no_match and all later rules, as access.default, and so also denies topics that begin with $";
+    plan.note(Different, format!("acl.conf:{line}"), difference);
+    Some(false)
 }
 
-/// Returns whether a rule such as `{deny, all}` or `{allow, all, all, ["#"]}` allows, or `None` if it does not match every request.
-fn decision_for_everything(rule: &ErlangTerm) -> Option<bool> {
+/// Returns whether a rule such as `{deny, all}` allows, or `None` if it does not match every request.
+fn decision_for_everything(rule: &ErlangTerm, wildcard_scope: WildcardScope) -> Option<bool> {
     let is_atom = |term: &ErlangTerm, name: &str| *term == ErlangTerm::Atom(name.into());
-    let has_all_topics = |topics: &ErlangTerm| {
-        is_atom(topics, "all") || topics.list().is_some_and(|list| list.iter().any(|topic| topic.text() == Some("#")))
-    };
+    let is_any_topic = |topic: &ErlangTerm| wildcard_scope == WildcardScope::AllTopics && topic.text() == Some("#");
+    let has_all_topics =
+        |topics: &ErlangTerm| is_atom(topics, "all") || topics.list().is_some_and(|list| list.iter().any(is_any_topic));
     let (effect, principal) = match rule.tuple() {
         [effect, principal] => (effect, principal),
         [effect, principal, action, topics] if is_atom(action, "all") && has_all_topics(topics) => (effect, principal),
@@ -199,19 +212,33 @@ fn decision_for_everything(rule: &ErlangTerm) -> Option<bool> {
     (is_atom(principal, "all") && (allows || is_atom(effect, "deny"))).then_some(allows)
 }
 
+/// Reports how the rules from an HTTP login or a database differ. The import cannot see them, so it cannot translate them.
+fn report_login_rules(has_earlier_policies: bool, wildcard_scope: WildcardScope, plan: &mut ImportPlan) {
+    let has_http_login = plan.settings.contains_key("access.http.url");
+    if has_http_login && has_earlier_policies {
+        plan.note(MorePermissive, "the response to an HTTP login", LOGIN_RULES_COME_LAST);
+    }
+    let has_login_rules = has_http_login || plan.settings.contains_key("access.database.acl_query");
+    if has_login_rules && wildcard_scope == WildcardScope::WithoutDollarTopics {
+        let difference = "a rule for # now also allows or denies the topics that begin with $, such as $SYS/#";
+        plan.note(MorePermissive, "rules from a login or a database", difference);
+    }
+}
+
 /// Adds the rules of an `acl.conf` source as policies.
 fn translate_acl_rules(
     source: &HoconSection,
     rules: Vec<(usize, ErlangTerm)>,
+    wildcard_scope: WildcardScope,
     plan: &mut ImportPlan,
 ) -> Result<(), ImportError> {
     for (line, term) in rules {
         let subject = format!("acl.conf:{line}");
         let all = &ErlangTerm::Atom("all".into());
         let added = match term.tuple() {
-            [effect, principal] => rule::add_policies(&subject, [effect, principal, all, all], plan),
+            [effect, principal] => rule::add_policies(&subject, [effect, principal, all, all], wildcard_scope, plan),
             [effect, principal, action, topics] => {
-                rule::add_policies(&subject, [effect, principal, action, topics], plan)
+                rule::add_policies(&subject, [effect, principal, action, topics], wildcard_scope, plan)
             }
             _ => None,
         };
@@ -242,15 +269,18 @@ fn translate_acl_table(export: &mut EmqxExport, plan: &mut ImportPlan) -> Result
         for rule in rules {
             let list = |topic: &ErlangTerm| ErlangTerm::List(vec![topic.clone()]);
             let added = match rule.tuple() {
-                [effect, action, topic] => {
-                    rule::add_policies(&subject, [effect, &principal, action, &list(topic)], plan)
-                }
+                [effect, action, topic] => rule::add_policies(
+                    &subject,
+                    [effect, &principal, action, &list(topic)],
+                    export.wildcard_scope,
+                    plan,
+                ),
                 [effect, condition, action, topic] => {
                     let both = ErlangTerm::Tuple(vec![
                         atom("and"),
                         ErlangTerm::List(vec![principal.clone(), condition.clone()]),
                     ]);
-                    rule::add_policies(&subject, [effect, &both, action, &list(topic)], plan)
+                    rule::add_policies(&subject, [effect, &both, action, &list(topic)], export.wildcard_scope, plan)
                 }
                 _ => None,
             };

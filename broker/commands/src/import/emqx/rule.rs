@@ -1,7 +1,7 @@
 //! Translates one EMQX ACL rule into policies. What policies cannot express exactly is approximated by allowing less.
 
 use rollcall_access::PolicyEffect;
-use rollcall_access::emqx::RuleTopics;
+use rollcall_access::emqx::{RuleTopics, WildcardScope};
 use rollcall_proto::topic::SHARE_PREFIX;
 use serde_json::{Value, json};
 
@@ -20,6 +20,7 @@ const SUBSCRIPTION_PREFIXES: [&str; 2] = ["$queue/", "$exclusive/"];
 /// The state of translating one ACL rule.
 struct RuleTranslator {
     is_deny: bool,
+    wildcard_scope: WildcardScope,
     /// Whether the policies so far mean exactly the same as the rule.
     is_exact: bool,
 }
@@ -28,10 +29,11 @@ struct RuleTranslator {
 pub fn add_policies(
     subject: &str,
     [effect, principal, action, topics]: [&ErlangTerm; 4],
+    wildcard_scope: WildcardScope,
     plan: &mut ImportPlan,
 ) -> Option<()> {
     let effect = Some(effect.atom()).filter(|effect| ["allow", "deny"].contains(effect))?;
-    let mut rule = RuleTranslator { is_deny: effect == "deny", is_exact: true };
+    let mut rule = RuleTranslator { is_deny: effect == "deny", wildcard_scope, is_exact: true };
     let common = merge_objects(&json!({ "effect": effect }), &translate_actions(action)?);
     let clients = rule.translate_principal(principal);
     let topics = rule.translate_matchable_topics(subject, topics, &common["actions"], plan)?;
@@ -168,7 +170,8 @@ impl RuleTranslator {
 
     /// Translates topics in the syntax of [`RuleTopics::add`] into alternatives.
     fn translate_topics(&mut self, topics: &[String]) -> Vec<Value> {
-        let mut translated = RuleTopics::new(if self.is_deny { PolicyEffect::Deny } else { PolicyEffect::Allow });
+        let effect = if self.is_deny { PolicyEffect::Deny } else { PolicyEffect::Allow };
+        let mut translated = RuleTopics::new(effect, self.wildcard_scope);
         topics.iter().for_each(|topic| translated.add(topic));
         self.is_exact &= translated.is_lossless();
         let policies = translated.into_policies().into_iter().map(|(matching, resources)| match matching {
