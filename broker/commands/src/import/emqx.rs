@@ -25,6 +25,7 @@ mod skip;
 mod tables;
 mod term;
 mod units;
+mod wildcards;
 
 use std::path::{Path, PathBuf};
 

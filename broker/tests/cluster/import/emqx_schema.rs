@@ -40,8 +40,12 @@ struct EmqxImport {
 impl EmqxImport {
     /// Imports `settings`, which also checks that a node accepts the result. The listeners are `tcp` and `ws`.
     async fn run(settings: &str) -> Self {
+        Self::run_for_version("5.8.6", settings).await
+    }
+
+    async fn run_for_version(version: &str, settings: &str) -> Self {
         let machine = LegacyHost::new();
-        machine.export_emqx("export", settings);
+        machine.export_emqx_version("export", version, settings);
         let report = join_rows(&machine.run("rollcall import emqx emqx-export.tar.gz --write out").await);
         Self { report, config: machine.read("out/rollcall.toml") }
     }
@@ -318,6 +322,10 @@ async fn no_policy_for_everybody_hides_the_rules_of_a_login() {
         ("no_match = allow, sources = []", "allow"),
         ("no_match = deny, sources = []", "deny"),
         (r##"no_match = allow, sources = [{ type = file, rules = "{deny, all, all, [\"#\"]}." }]"##, "deny"),
+        (
+            r##"no_match = allow, sources = [{ type = file, rules = "{deny, all, all, [\"#\"]}. {deny, all}." }]"##,
+            "deny",
+        ),
         (r#"no_match = allow, sources = [{ type = file, rules = "{deny, all}." }]"#, "deny"),
         (r#"no_match = deny, sources = [{ type = file, rules = "{allow, all}." }, { type = ldap }]"#, "allow"),
     ] {
@@ -327,6 +335,27 @@ async fn no_policy_for_everybody_hides_the_rules_of_a_login() {
         assert!(!import.report.contains("EMQX checked its acl first"), "{}", import.report);
         import.assert_reported("DIFFERENT", &["keeps clients from reading who connects"]);
         import.assert_reported(ALLOWS_MORE, &["a rule for # now also allows or denies the topics that begin with $"]);
+    }
+}
+
+#[tokio::test]
+async fn rule_that_decides_other_topics_with_a_dollar_than_before_is_reported() {
+    let login = r#"authentication = [{ mechanism = password_based, backend = http, method = post, url = "http://127.0.0.1:1/login" }]"#;
+    for (version, login, rule, section, effect) in [
+        (
+            "5.8.1",
+            "",
+            r#"{deny, all, all, [\"+/fw\"]}."#,
+            ALLOWS_MORE,
+            "+/fw no longer matches topics that begin with $",
+        ),
+        ("5.8.6", "", "{deny, all}.", "DIFFERENT", "it now also denies the topics that begin with $"),
+        ("5.8.6", login, "{allow, all}.", ALLOWS_MORE, "also decides the topics that begin with $"),
+    ] {
+        let settings = format!("{login}\nauthorization.sources = [{{ type = file, rules = \"{rule}\" }}]");
+        EmqxImport::run_for_version(version, &settings).await.assert_reported(section, &[effect]);
+        let report = EmqxImport::run_for_version("5.8.9", &settings).await.report;
+        assert!(!report.contains(effect), "{report}");
     }
 }
 

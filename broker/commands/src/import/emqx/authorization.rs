@@ -7,6 +7,7 @@ use super::export::EmqxExport;
 use super::section::{HoconSection, ValueFormat};
 use super::skip::SkipReason;
 use super::term::ErlangTerm;
+use super::wildcards::RuleWildcards;
 use super::{database, http, rule};
 use crate::import::error::ImportError;
 use crate::import::plan::{FALLBACK_PRIORITY, ImportPlan};
@@ -54,13 +55,11 @@ pub fn translate(
             }
             "file" => {
                 let mut rules = read_acl_file(&mut source, root, plan)?;
-                if has_login_rules
-                    && let Some(allows) = take_rule_for_everything(&mut rules, export.wildcard_scope, plan)
-                {
+                if has_login_rules && let Some(allows) = take_rule_for_everything(&mut rules, export.wildcards, plan) {
                     no_match = NoMatch { allowed_in_emqx: allows, allows };
                     is_decided = true;
                 }
-                translate_acl_rules(&source, rules, export.wildcard_scope, plan).map(Ok)?
+                translate_acl_rules(&source, rules, export.wildcards, plan).map(Ok)?
             }
             "built_in_database" => translate_acl_table(export, plan).map(Ok)?,
             "http" => http::translate(&mut source, "acl_", plan).map(|()| uses_server = true),
@@ -85,7 +84,7 @@ pub fn translate(
         }
         source.report_remaining(plan);
     }
-    report_login_rules(plan.policies.len() > policy_count_before_sources, export.wildcard_scope, plan);
+    report_login_rules(plan.policies.len() > policy_count_before_sources, export.wildcards, plan);
     plan.needs_event_policy = has_login_rules && !uses_server;
     no_match.translate(authorization.path("no_match"), uses_server || has_login_rules, plan);
     if plan.settings.contains_key("access.http.acl_url") {
@@ -176,50 +175,61 @@ fn invalid_rule(source: &HoconSection, line: usize) -> ImportError {
     ImportError::input(format!("acl.conf of {source}"), format!("line {line}: this is not a rule"))
 }
 
-/// Removes the first rule that decides every request, and the rules after it, which are never reached. Returns whether it allows.
+/// Removes the first rule for any client, action and topic, and the rules after it. Returns whether it allows.
+///
+/// As a policy, that rule would leave nothing for the `acl` of a login to decide.
 fn take_rule_for_everything(
     rules: &mut Vec<(usize, ErlangTerm)>,
-    wildcard_scope: WildcardScope,
+    wildcards: RuleWildcards,
     plan: &mut ImportPlan,
 ) -> Option<bool> {
-    let mut decisions = rules.iter().map(|(_, rule)| decision_for_everything(rule, wildcard_scope)).enumerate();
-    if let Some((position, allows)) = decisions.find_map(|(position, allows)| Some((position, allows?))) {
-        let (line, _) = rules.drain(position..).next()?;
-        let result = "it replaces no_match and all later rules, as access.default";
-        plan.note(Unchanged, format!("acl.conf:{line}"), result);
-        return Some(allows);
+    let (position, (allows, scope)) = rules
+        .iter()
+        .enumerate()
+        .find_map(|(position, (_, rule))| Some((position, decision_for_everything(rule, wildcards)?)))?;
+    let effect = if allows { "allow" } else { "deny" };
+    let agrees = |(_, rule): &(usize, ErlangTerm)| rule.tuple().first().is_some_and(|first| first.atom() == effect);
+    // Later rules still decide the topics that begin with `$`, and must not be lost.
+    if scope == WildcardScope::WithoutDollarTopics && !rules[position..].iter().all(agrees) {
+        return None;
     }
-    // As a policy, a last rule that denies `#` would leave nothing for the login to allow.
-    let (line, _) = rules.pop_if(|(_, rule)| decision_for_everything(rule, WildcardScope::AllTopics) == Some(false))?;
-    let difference =
-        "it replaces no_match and all later rules, as access.default, and so also denies topics that begin with $";
-    plan.note(Different, format!("acl.conf:{line}"), difference);
-    Some(false)
+    let (line, _) = rules.drain(position..).next()?;
+    let subject = format!("acl.conf:{line}");
+    let result = "it replaces no_match and all later rules, as access.default";
+    match scope {
+        WildcardScope::AllTopics => plan.note(Unchanged, subject, result),
+        WildcardScope::WithoutDollarTopics => {
+            let outcome = if allows { MorePermissive } else { Different };
+            plan.note(outcome, subject, format!("{result}, and so also decides the topics that begin with $"));
+        }
+    }
+    Some(allows)
 }
 
-/// Returns whether a rule such as `{deny, all}` allows, or `None` if it does not match every request.
-fn decision_for_everything(rule: &ErlangTerm, wildcard_scope: WildcardScope) -> Option<bool> {
-    let is_atom = |term: &ErlangTerm, name: &str| *term == ErlangTerm::Atom(name.into());
-    let is_any_topic = |topic: &ErlangTerm| wildcard_scope == WildcardScope::AllTopics && topic.text() == Some("#");
-    let has_all_topics =
-        |topics: &ErlangTerm| is_atom(topics, "all") || topics.list().is_some_and(|list| list.iter().any(is_any_topic));
-    let (effect, principal) = match rule.tuple() {
-        [effect, principal] => (effect, principal),
-        [effect, principal, action, topics] if is_atom(action, "all") && has_all_topics(topics) => (effect, principal),
+/// Returns whether a rule such as `{deny, all}` allows, and which topics it matches. Returns `None` for a narrower rule.
+fn decision_for_everything(rule: &ErlangTerm, wildcards: RuleWildcards) -> Option<(bool, WildcardScope)> {
+    let is_all = |term: &ErlangTerm| term.atom() == "all";
+    let has_wildcard =
+        |topics: &ErlangTerm| topics.list().is_some_and(|list| list.iter().any(|topic| topic.text() == Some("#")));
+    let (effect, principal, scope) = match rule.tuple() {
+        [effect, principal] => (effect, principal, wildcards.all),
+        [effect, principal, action, topics] if is_all(action) && is_all(topics) => (effect, principal, wildcards.all),
+        [effect, principal, action, topics] if is_all(action) && has_wildcard(topics) => {
+            (effect, principal, wildcards.filter)
+        }
         _ => return None,
     };
-    let allows = is_atom(effect, "allow");
-    (is_atom(principal, "all") && (allows || is_atom(effect, "deny"))).then_some(allows)
+    (is_all(principal) && ["allow", "deny"].contains(&effect.atom())).then(|| (effect.atom() == "allow", scope))
 }
 
 /// Reports how the rules from an HTTP login or a database differ. The import cannot see them, so it cannot translate them.
-fn report_login_rules(has_earlier_policies: bool, wildcard_scope: WildcardScope, plan: &mut ImportPlan) {
+fn report_login_rules(has_earlier_policies: bool, wildcards: RuleWildcards, plan: &mut ImportPlan) {
     let has_http_login = plan.settings.contains_key("access.http.url");
     if has_http_login && has_earlier_policies {
         plan.note(MorePermissive, "the response to an HTTP login", LOGIN_RULES_COME_LAST);
     }
     let has_login_rules = has_http_login || plan.settings.contains_key("access.database.acl_query");
-    if has_login_rules && wildcard_scope == WildcardScope::WithoutDollarTopics {
+    if has_login_rules && wildcards.filter == WildcardScope::WithoutDollarTopics {
         let difference = "a rule for # now also allows or denies the topics that begin with $, such as $SYS/#";
         plan.note(MorePermissive, "rules from a login or a database", difference);
     }
@@ -229,16 +239,16 @@ fn report_login_rules(has_earlier_policies: bool, wildcard_scope: WildcardScope,
 fn translate_acl_rules(
     source: &HoconSection,
     rules: Vec<(usize, ErlangTerm)>,
-    wildcard_scope: WildcardScope,
+    wildcards: RuleWildcards,
     plan: &mut ImportPlan,
 ) -> Result<(), ImportError> {
     for (line, term) in rules {
         let subject = format!("acl.conf:{line}");
         let all = &ErlangTerm::Atom("all".into());
         let added = match term.tuple() {
-            [effect, principal] => rule::add_policies(&subject, [effect, principal, all, all], wildcard_scope, plan),
+            [effect, principal] => rule::add_policies(&subject, [effect, principal, all, all], wildcards, plan),
             [effect, principal, action, topics] => {
-                rule::add_policies(&subject, [effect, principal, action, topics], wildcard_scope, plan)
+                rule::add_policies(&subject, [effect, principal, action, topics], wildcards, plan)
             }
             _ => None,
         };
@@ -269,18 +279,15 @@ fn translate_acl_table(export: &mut EmqxExport, plan: &mut ImportPlan) -> Result
         for rule in rules {
             let list = |topic: &ErlangTerm| ErlangTerm::List(vec![topic.clone()]);
             let added = match rule.tuple() {
-                [effect, action, topic] => rule::add_policies(
-                    &subject,
-                    [effect, &principal, action, &list(topic)],
-                    export.wildcard_scope,
-                    plan,
-                ),
+                [effect, action, topic] => {
+                    rule::add_policies(&subject, [effect, &principal, action, &list(topic)], export.wildcards, plan)
+                }
                 [effect, condition, action, topic] => {
                     let both = ErlangTerm::Tuple(vec![
                         atom("and"),
                         ErlangTerm::List(vec![principal.clone(), condition.clone()]),
                     ]);
-                    rule::add_policies(&subject, [effect, &both, action, &list(topic)], export.wildcard_scope, plan)
+                    rule::add_policies(&subject, [effect, &both, action, &list(topic)], export.wildcards, plan)
                 }
                 _ => None,
             };

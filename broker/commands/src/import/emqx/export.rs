@@ -7,37 +7,24 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
-use rollcall_access::emqx::WildcardScope;
 use rollcall_util::text;
 use serde_json::{Value, json};
 
-use super::{hocon, term::ErlangTerm};
+use super::hocon;
+use super::term::ErlangTerm;
+use super::wildcards::RuleWildcards;
 use crate::import::error::ImportError;
 use crate::import::source::{self, take_be_number, take_bytes};
 
 /// Maximum size of an archive after decompression.
 const MAX_UNPACKED_BYTES: u64 = 4 << 30;
 
-/// The first version in whose rules `#` does not match topics that begin with `$` (`match_words` in `emqx_topic.erl`).
-const FIRST_VERSION_WITH_STANDARD_WILDCARDS: [u32; 3] = [5, 8, 2];
-
-/// Returns what `#` means in a version such as `5.8.6` or `5.9.0-rc.1`.
-fn wildcard_scope_of(version: &str) -> WildcardScope {
-    let numbers = version.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
-    if numbers.lt(FIRST_VERSION_WITH_STANDARD_WILDCARDS) {
-        WildcardScope::AllTopics
-    } else {
-        WildcardScope::WithoutDollarTopics
-    }
-}
-
 /// An unpacked EMQX data export. Reading a file removes it, so that the unread ones can be reported.
 pub struct EmqxExport {
     path: PathBuf,
     /// The contents of `cluster.hocon`.
     pub settings: Value,
-    /// What `#` means in the rules of this version.
-    pub wildcard_scope: WildcardScope,
+    pub wildcards: RuleWildcards,
     /// The unread files, by their paths below the archive's top directory.
     files: BTreeMap<String, Vec<u8>>,
 }
@@ -52,7 +39,7 @@ impl EmqxExport {
         let files =
             unpack(file).map_err(|_| invalid_export("this is not a complete .tar.gz with at most 4 GiB in it"))?;
         let mut export =
-            EmqxExport { path: path.into(), settings: Value::Null, wildcard_scope: WildcardScope::AllTopics, files };
+            EmqxExport { path: path.into(), settings: Value::Null, wildcards: RuleWildcards::of_version(""), files };
         let meta = export.take_hocon("META.hocon")?.ok_or_else(|| invalid_export("there is no META.hocon in it"))?;
         if !meta["version"].as_str().is_some_and(|version| version.starts_with("5.")) {
             return Err(ImportError::input(
@@ -60,7 +47,7 @@ impl EmqxExport {
                 format!("it is from EMQX {}, not from EMQX 5", meta["version"]),
             ));
         }
-        export.wildcard_scope = wildcard_scope_of(meta["version"].as_str().unwrap_or_default());
+        export.wildcards = RuleWildcards::of_version(meta["version"].as_str().unwrap_or_default());
         export.settings = export.take_hocon("cluster.hocon")?.unwrap_or(json!({}));
         Ok(export)
     }

@@ -6,6 +6,7 @@ use rollcall_proto::topic::SHARE_PREFIX;
 use serde_json::{Value, json};
 
 use super::term::ErlangTerm;
+use super::wildcards::RuleWildcards;
 use crate::import::plan::{ImportPlan, exact_match, merge_objects};
 use crate::import::report::ImportOutcome::{Different, MorePermissive, Skipped};
 
@@ -20,7 +21,7 @@ const SUBSCRIPTION_PREFIXES: [&str; 2] = ["$queue/", "$exclusive/"];
 /// The state of translating one ACL rule.
 struct RuleTranslator {
     is_deny: bool,
-    wildcard_scope: WildcardScope,
+    wildcards: RuleWildcards,
     /// Whether the policies so far mean exactly the same as the rule.
     is_exact: bool,
 }
@@ -29,11 +30,11 @@ struct RuleTranslator {
 pub fn add_policies(
     subject: &str,
     [effect, principal, action, topics]: [&ErlangTerm; 4],
-    wildcard_scope: WildcardScope,
+    wildcards: RuleWildcards,
     plan: &mut ImportPlan,
 ) -> Option<()> {
     let effect = Some(effect.atom()).filter(|effect| ["allow", "deny"].contains(effect))?;
-    let mut rule = RuleTranslator { is_deny: effect == "deny", wildcard_scope, is_exact: true };
+    let mut rule = RuleTranslator { is_deny: effect == "deny", wildcards, is_exact: true };
     let common = merge_objects(&json!({ "effect": effect }), &translate_actions(action)?);
     let clients = rule.translate_principal(principal);
     let topics = rule.translate_matchable_topics(subject, topics, &common["actions"], plan)?;
@@ -132,7 +133,7 @@ impl RuleTranslator {
         plan: &mut ImportPlan,
     ) -> Option<Vec<Value>> {
         if topics.atom() == "all" {
-            return Some(vec![json!({})]);
+            return Some(self.translate_all_topics(subject, plan));
         }
         let has_action = |action: &str| actions.as_array().is_some_and(|actions| actions.contains(&json!(action)));
         let mut ordinary = Vec::new();
@@ -143,6 +144,10 @@ impl RuleTranslator {
                 _ => topic.text()?.to_owned(),
             };
             let filter = topic.strip_prefix("eq ").unwrap_or(&topic);
+            if topic.starts_with('+') && self.wildcards.filter == WildcardScope::AllTopics {
+                let outcome = if self.is_deny { MorePermissive } else { Different };
+                plan.note(outcome, subject, format!("{topic} no longer matches topics that begin with $"));
+            }
             let reason = "EMQX checks only the topic after that prefix, so write the rule for that topic";
             if filter.starts_with(DELAYED_PREFIX) {
                 plan.note(Skipped, subject, format!("{filter} has never matched: {reason}"));
@@ -168,10 +173,23 @@ impl RuleTranslator {
         Some(alternatives)
     }
 
+    /// Translates the topics `all` into alternatives.
+    fn translate_all_topics(&mut self, subject: &str, plan: &mut ImportPlan) -> Vec<Value> {
+        match self.wildcards.all {
+            WildcardScope::AllTopics => {}
+            // The rule was written to deny everything, so the broker's own topics must not stay open.
+            WildcardScope::WithoutDollarTopics if self.is_deny => {
+                plan.note(Different, subject, "it now also denies the topics that begin with $");
+            }
+            WildcardScope::WithoutDollarTopics => return self.translate_topics(&["#".to_owned()]),
+        }
+        vec![json!({})]
+    }
+
     /// Translates topics in the syntax of [`RuleTopics::add`] into alternatives.
     fn translate_topics(&mut self, topics: &[String]) -> Vec<Value> {
         let effect = if self.is_deny { PolicyEffect::Deny } else { PolicyEffect::Allow };
-        let mut translated = RuleTopics::new(effect, self.wildcard_scope);
+        let mut translated = RuleTopics::new(effect, self.wildcards.filter);
         topics.iter().for_each(|topic| translated.add(topic));
         self.is_exact &= translated.is_lossless();
         let policies = translated.into_policies().into_iter().map(|(matching, resources)| match matching {
