@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::PROFILE;
+use crate::backup::{back_up, combined_output, restore, run_rollcall, wipe_disks};
 use crate::credentials::{JWT_SECRET, sign_jwt};
 use crate::devices::device;
 
@@ -69,6 +70,40 @@ async fn messages_from_any_node_arrive_in_order_when_they_are_due() {
             }
             assert!(payloads.into_iter().eq((0..150).map(|number| number.to_string()).chain(["last".to_owned()])));
         }
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recovery_and_restore_do_not_shorten_a_delay_if_log_time_is_behind_the_wall_clock() {
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    let clock = rollcall_chaos::clock::SkewedClock::for_data_dir(&dir.path().join("node"));
+    clock.set_offset(-3_600);
+    let mut cluster = PROFILE.start_customized(1, &[DELAYS_ON], |spec| spec.env.extend(clock.env())).await;
+    clock.set_offset(0);
+    let mut backend = connect(&cluster, 0, "backend").await;
+    backend.publish("$delayed/1800/cmd", b"in half an hour", QoS::AtLeastOnce).await;
+    let backup = cluster.scratch_path("backup");
+    assert!(back_up(&cluster, 0, &backup).await.status.success());
+    let spec = cluster.nodes[0].spec.clone();
+    for is_restore in [false, true] {
+        let output = if is_restore {
+            wipe_disks(&mut cluster);
+            restore(&spec, &backup).await
+        } else {
+            cluster.kill_all();
+            run_rollcall(&["recover", "--accept-data-loss"], Some(&spec)).await
+        };
+        assert!(output.status.success(), "{}", combined_output(&output));
+        cluster.nodes[0].spawn();
+        cluster.wait_until_all_ready().await;
+        // Messages are published in the order in which they are due.
+        let mut reader = subscriber(&cluster, 0, &ClientOptions::v5("reader"), "soon").await;
+        reader.publish("$delayed/1/soon", b"x", QoS::AtLeastOnce).await;
+        reader.next_message(HANG_TIMEOUT).await;
+        let waiting = cluster.nodes[0].api().get("delayed").await.expect("failed to list");
+        let items = waiting["items"].as_array().expect("expected a list");
+        assert!(items.iter().any(|item| item["topic"] == "cmd"), "after a restore: {is_restore}: {waiting}");
     }
 }
 

@@ -11,8 +11,10 @@ use tokio::time::timeout;
 
 use crate::consensus::liveness::RaftGroupLiveness;
 
-/// How long a transfer waits for the work.
-const MAX_WAIT: Duration = Duration::from_millis(250);
+/// How long a transfer waits for the work if this node is stopping or has faulty links.
+pub(crate) const URGENT_TRANSFER_WAIT: Duration = Duration::from_millis(250);
+/// How long it waits if it only balances the nodes. Unfinished work can hold the next leader up for as long.
+pub(crate) const BALANCING_TRANSFER_WAIT: Duration = Duration::from_secs(2);
 
 /// Keeps a group's leader from starting work while its leadership is transferred.
 pub(crate) struct TransferGate {
@@ -38,8 +40,8 @@ impl TransferGate {
         self.try_enter().is_none()
     }
 
-    /// Waits a moment for the work in progress. Hold the result until the transfer has begun.
-    pub(crate) async fn close(&self) -> Option<RwLockWriteGuard<'_, ()>> {
-        timeout(MAX_WAIT, self.lock.write()).await.ok()
+    /// Waits up to `max_wait` for the work in progress. Hold the result until the transfer has begun.
+    pub(crate) async fn close(&self, max_wait: Duration) -> Option<RwLockWriteGuard<'_, ()>> {
+        timeout(max_wait, self.lock.write()).await.ok()
     }
 }

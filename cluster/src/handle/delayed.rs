@@ -79,6 +79,7 @@ impl DelayedMessages {
             delay_ms,
             limits: Some(self.limits()),
             publisher_slot: slot_of(publisher).0,
+            accepted_at_ms: self.replica.clock().now().0,
         };
         self.shards.publish(DELAYED_SHARD, shard_command::Kind::Delay(delay), PublishSource::Client)
     }

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::NodeLifecycle;
 use crate::consensus::group_labels::group_name;
 use crate::consensus::groups::RaftGroup;
+use crate::consensus::transfer_gate::URGENT_TRANSFER_WAIT;
 
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -85,7 +86,7 @@ impl NodeLifecycle {
             if group.leader_term().is_none() {
                 continue;
             }
-            let _closed = group.transfer_gate.close().await;
+            let _closed = group.transfer_gate.close(URGENT_TRANSFER_WAIT).await;
             let next = if group.group_id == GroupId::ROSTER {
                 self.leader_service.successor()
             } else {

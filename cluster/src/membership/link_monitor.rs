@@ -22,6 +22,7 @@ use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::NodeLeases;
 use crate::consensus::link_health::{FaultsByPeer, LinkVerdict, Member};
 use crate::consensus::peer_monitor::PeerMonitor;
+use crate::consensus::transfer_gate::URGENT_TRANSFER_WAIT;
 use crate::node::clock::next_tick;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
@@ -212,7 +213,7 @@ impl LinkMonitor {
         let successors = &peers - &verdict.unfit_leaders;
         let mut led = groups.all();
         led.retain(|group| is_unfit || group.group_id != GroupId::ROSTER);
-        let _closed = join_all(led.iter().map(|group| group.transfer_gate.close())).await;
+        let _closed = join_all(led.iter().map(|group| group.transfer_gate.close(URGENT_TRANSFER_WAIT))).await;
         let transfers = join_all(led.iter().map(|group| transfer_leadership(group, &peers, &successors)));
         // A Raft instance that is waiting for the disk may never take the request.
         drop(timeout(config.route_lease / TICKS_PER_ROUTE_LEASE, transfers).await);

@@ -62,7 +62,7 @@ impl TimeSync {
             downtime_clock.mark_decided();
             return true;
         }
-        let downtime = Duration::from_secs(downtime_ms / 1_000);
+        let downtime = Duration::from_millis(downtime_ms);
         tracing::info!(?downtime, "advancing log time after cluster downtime");
         clock.observe(time);
         downtime_clock.mark_decided();

@@ -28,11 +28,12 @@ const MAX_CHECKPOINT_ERROR_MS: u64 = 250;
 const LOG_START_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How far an estimate may be ahead of log time without counting as downtime. Entries are applied with some delay, so
-/// log time always lags a little.
-pub(crate) const LOG_TIME_TOLERANCE_MS: u64 = 1_000;
+/// log time always lags a little. It must be small: a node that kept running still counts the downtime that a restarted leader
+/// has ignored, so log time would jump by that much when this node leads.
+pub(crate) const LOG_TIME_TOLERANCE_MS: u64 = 100;
 /// The tolerance once the roster commits again. It is larger, because the nodes' estimates differ a little. Otherwise a downtime
 /// that the leader has just ignored could be added after all, and end the delays that have begun since too early.
-pub(crate) const RUNNING_TOLERANCE_MS: u64 = 2 * LOG_TIME_TOLERANCE_MS;
+pub(crate) const RUNNING_TOLERANCE_MS: u64 = 2_000;
 
 /// The log time and the machine's clocks at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,18 +107,26 @@ impl DowntimeClock {
             is_decided: AtomicBool::new(false),
             is_reached: AtomicBool::new(false),
         };
-        if !is_new {
-            let now = ClockCheckpoint::now(0);
-            let last =
-                std::fs::read_to_string(&clock.checkpoint_path).ok().and_then(|text| ClockCheckpoint::parse(&text));
+        if is_new {
+            return clock;
+        }
+        let now = ClockCheckpoint::now(0);
+        let log_time_ms = match std::fs::read_to_string(&clock.checkpoint_path) {
             // An older version wrote no checkpoint, but kept log time close to the wall clock.
-            let log_time_ms = last.map_or(now.wall_clock_ms, |last| last.log_time_ms + now.elapsed_ms_since(&last));
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Some(now.wall_clock_ms),
+            // A damaged checkpoint gives no estimate. Delays then end late, whereas the wall clock could end them early.
+            text => {
+                let last = text.ok().and_then(|text| ClockCheckpoint::parse(&text));
+                last.map(|last| last.log_time_ms + now.elapsed_ms_since(&last))
+            }
+        };
+        if let Some(log_time_ms) = log_time_ms {
             clock.estimate.observe(LogTime(log_time_ms));
         }
         clock
     }
 
-    /// Returns the estimated log time, or 0 on a node that has never run before, and once the log includes the downtime.
+    /// Returns the estimated log time, or 0 if the node has no estimate, and once the log includes the downtime.
     pub(crate) fn now(&self) -> LogTime {
         if self.is_reached.load(Ordering::Acquire) { LogTime(0) } else { self.estimate.now() }
     }
@@ -176,6 +185,11 @@ impl DowntimeClock {
             sleep(CHECKPOINT_INTERVAL).await;
         }
     }
+}
+
+/// Tells the node that will start on a restored data directory which log time it is now.
+pub(crate) fn write_first_checkpoint(data_dir: &Path, log_time: LogTime) -> io::Result<()> {
+    write_checkpoint(&data_dir.join(CHECKPOINT_FILE_NAME), &ClockCheckpoint::now(log_time.0))
 }
 
 /// Replaces the checkpoint file atomically.
@@ -257,6 +271,8 @@ mod tests {
         write_checkpoint(&tmp.path().join(CHECKPOINT_FILE_NAME), &checkpoint).unwrap();
         let since = boottime().as_millis();
         assert!(DowntimeClock::load(tmp.path(), false).now().0.abs_diff(7 * HOUR_MS + since) < 60_000);
+        std::fs::write(tmp.path().join(CHECKPOINT_FILE_NAME), "17").unwrap();
+        assert_eq!(DowntimeClock::load(tmp.path(), false).now(), LogTime(0), "a damaged checkpoint gives no estimate");
     }
 
     #[test]

@@ -157,10 +157,12 @@ impl ClusterBackup {
         if timeout(config.claim_timeout, last.wait_for(|last| *last >= seq)).await.is_err() {
             return Err(io::Error::other("this node is far behind the others: ask another one"));
         }
+        let created_at_ms = wall_ms();
         let header = BackupHeader {
             cluster_name: config.cluster_name.clone(),
             version: config.version.clone(),
-            created_at_ms: wall_ms(),
+            created_at_ms,
+            log_time_lag_ms: created_at_ms.saturating_sub(replica.clock().now().0),
             feature_level: replica.roster().level(),
             group_count: parts.len() as u32,
         };

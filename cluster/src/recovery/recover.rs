@@ -34,6 +34,7 @@ use super::stored_data::{DiskError, raft_log_options, verify_snapshots};
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::wire::encode_entry;
 use crate::consensus::raft::{LogId, MemberInfo, RaftLogEntry, StampedBatch, Vote};
+use crate::node::downtime::DowntimeClock;
 pub use plan::{GroupPlan, RecoveryPlan, RecoveryPlanError, SurvivingReplicas};
 pub use report::SurvivorReport;
 pub(crate) use restored::{RestoredCluster, RestoredGroup, RestoredNode};
@@ -122,12 +123,14 @@ impl OfflineStorage {
     async fn apply_plan(mut self, plan: &RecoveryPlan, target: &RecoveryTarget) -> Result<(), RecoverError> {
         let me = plan.new_id(&target.node_name);
         BodyFileStore::replace_missing(&self.dir)?;
+        // Log time can be behind the wall clock. Catching up would end the waiting delays early.
+        let time = DowntimeClock::load(&target.data_dir, false).now().min(LogTime(wall_ms()));
         for planned in plan.groups.iter().filter(|planned| planned.source == target.node_name) {
             if planned.is_in_parent && self.last_log_id(planned.group).await?.is_none() {
                 self.create_child(planned.group, &plan.shard_map, me).await?;
             }
             let leader_id = LeaderId { term: planned.new_term, node_id: me };
-            let entries = recovery_entries(plan, planned, LogTime(wall_ms()))?;
+            let entries = recovery_entries(plan, planned, time)?;
             self.append_committed(planned.group, leader_id, entries).await?;
         }
         // A vote without a log would keep a lost shard from being formed again.

@@ -21,18 +21,20 @@ use openraft::storage::RaftLogStorage as _;
 use rollcall_presence::{PresenceError, PresenceImport};
 use rollcall_schema::backup::backup_record::Kind;
 use rollcall_schema::backup::{BackupAudit, BackupEvents, BackupGroup, BackupHeader};
-use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::ids::{GroupId, LogTime, NodeId};
 use rollcall_state::roster::Roster;
 use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_storage::{
     DataDir, DataDirError, EventLog, EventLogError, EventLogOptions, RaftLog, RaftLogError, SnapshotStore,
     SnapshotStoreError, StoredSnapshot, data_entries,
 };
+use rollcall_util::clock::wall_ms;
 
 use super::stored_data::raft_log_options;
 use crate::consensus::raft::MemberInfo;
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::wire::{decode_log_id, encode_membership};
+use crate::node::downtime::write_first_checkpoint;
 use crate::recovery::backup::{BackupReadError, BackupRecords};
 use crate::recovery::recover::{
     OfflineStorage, RecoverError, RecoveryTarget, RestoredCluster, data_dir_identity, random_node_id,
@@ -216,7 +218,11 @@ fn write_data_dir<R: Read>(
     let placement = ReplicaPlacement::new(&roster, nodes);
     let indexes = snapshots.groups.iter().map(|group| group.index);
     let origin = indexes.chain([backup.header().created_at_ms, is_edited.into()]).flat_map(u64::to_le_bytes);
-    let cluster = nodes.new_cluster(&origin.collect::<Vec<u8>>(), &roster, &snapshots.groups, &placement);
+    let mut cluster = nodes.new_cluster(&origin.collect::<Vec<u8>>(), &roster, &snapshots.groups, &placement);
+    // Log time keeps its distance from the wall clock. Catching up would end the waiting delays early.
+    let lag_ms = backup.header().log_time_lag_ms;
+    cluster.time = cluster.time.before(lag_ms);
+    write_first_checkpoint(&node.data_dir, LogTime(wall_ms()).before(lag_ms))?;
     let mut groups = snapshots.groups;
     groups.retain(|group| placement.is_on(GroupId(group.number), &node.node_name));
     Ok(ImportedBackup { dir, node: node.clone(), groups, cluster })

@@ -16,6 +16,7 @@ use crate::consensus::leader_task::LeaderTask;
 use crate::consensus::lease::NodeLeases;
 use crate::consensus::raft::RaftMetrics;
 use crate::consensus::roster_queue::RosterClient;
+use crate::consensus::transfer_gate::BALANCING_TRANSFER_WAIT;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::low_disk::ReplicaAdmission;
 use crate::replica::RosterReplica;
@@ -214,7 +215,7 @@ impl ShardMembership {
 
     async fn transfer_leadership(&self, to: NodeId) {
         tracing::debug!(to = self.replica.node_name(to), "transferring shard leadership");
-        let _closed = self.group.transfer_gate.close().await;
+        let _closed = self.group.transfer_gate.close(BALANCING_TRANSFER_WAIT).await;
         if let Err(error) = self.group.transfer_leader(to).await {
             tracing::warn!(%error, "failed to transfer leadership");
         }

@@ -152,6 +152,9 @@ impl Shard {
         if !self.delayed.has_room(delay.message.len(), &holder, delay.limits.unwrap_or_default()) {
             return shard_outcome::Kind::DelayedFull(DelayedLimitReached {});
         }
+        // A leader that has just restarted stamps entries with a time that lacks its own downtime. The delay must not shrink
+        // when its clock catches up.
+        self.time = self.time.max(LogTime(delay.accepted_at_ms));
         // Neither the shard's time nor the body ids ever decrease, so messages with the same delay stay in order.
         let body_id = self.bodies.store(&delay.message, LogTime::NEVER);
         let id = DelayedId { due_at: self.time.after(delay.delay_ms), body_id };

@@ -15,7 +15,8 @@ const FULL: shard_outcome::Kind = shard_outcome::Kind::DelayedFull(DelayedLimitR
 /// Each topic has its own publisher.
 fn delay_within(topic: &str, payload: &str, delay_ms: u64, max_messages: u64, max_bytes: u64) -> Kind {
     let limits = Some(DelayedLimits { max_messages, max_bytes });
-    Kind::Delay(DelayMessage { message: message(topic, payload), delay_ms, limits, publisher_slot: slot_of(topic).0 })
+    let publisher_slot = slot_of(topic).0;
+    Kind::Delay(DelayMessage { message: message(topic, payload), delay_ms, limits, publisher_slot, accepted_at_ms: 0 })
 }
 
 pub(super) fn delay(topic: &str, payload: &str, delay_ms: u64) -> Kind {
@@ -36,6 +37,20 @@ pub(super) fn waiting_payloads(shard: &Shard) -> Vec<String> {
 
 fn claimed_payloads(shard: &Shard) -> Vec<String> {
     shard.claimed_delayed().iter().map(|(_, body)| describe_body(Some(body))).collect()
+}
+
+#[test]
+fn leader_whose_clock_lags_neither_shortens_a_delay_nor_reorders_messages() {
+    let mut harness = ShardHarness::new();
+    let Kind::Delay(first) = delay("t", "first", 1_000) else { panic!("this is another command") };
+    harness.run(Kind::Delay(DelayMessage { accepted_at_ms: harness.now + 700, ..first }));
+    harness.run(delay("t", "second", 1_000));
+    harness.now += 1_699;
+    harness.run(advance(None, 2));
+    assert!(claimed_payloads(&harness.shard).is_empty());
+    harness.now += 1;
+    harness.run(advance(None, 2));
+    assert_eq!(claimed_payloads(&harness.shard), ["first", "second"]);
 }
 
 #[test]
