@@ -45,7 +45,7 @@ use crate::membership::low_disk::LowDiskTask;
 use crate::membership::maintenance::{MaintenanceTask, fence_on_lease_expiry, wait_for_presence_grace};
 use crate::membership::outage_log::OutageLogger;
 use crate::membership::placement::{PlacementController, PlannerState, RosterMembership, ShardManager};
-use crate::membership::time_sync::{TimeSync, wait_for_downtime};
+use crate::membership::time_sync::TimeSync;
 use crate::membership::upgrade::FeatureLevelUpgrader;
 use crate::membership::watchdog::DiskWatchdog;
 use crate::node::config::ClusterNodeConfig;
@@ -557,7 +557,6 @@ fn build_maintenance_task(
     let time_sync = with_components!(node, TimeSync {
         config, replica, leader_service, peers, downtime_clock, peer_monitor;
         group: roster.clone(),
-        proposals: proposals.clone(),
     });
     with_components!(node, MaintenanceTask {
         config, replica, leader_service, session_expiry_max;
@@ -567,13 +566,11 @@ fn build_maintenance_task(
     })
 }
 
-/// Spawns a task that sets the returned flag once this node is up, its shard replicas have caught up, log time
-/// includes any downtime of the cluster, and a configured `presence.grace` is in force.
+/// Spawns a task that sets the returned flag once this node is up, its shard replicas have caught up, and a
+/// configured `presence.grace` is in force.
 fn spawn_catch_up(node: &ClusterComponents, shards: Arc<ShardRouter>) -> watch::Receiver<bool> {
     let (sender, caught_up) = watch::channel(false);
     let replica = node.replica.clone();
-    let downtime_clock = node.downtime_clock.clone();
-    let started_at = downtime_clock.now();
     let max_wait = node.config.route_lease;
     let has_grace = node.config.presence.settings.grace_ms > 0;
     node.config.supervisor.spawn("catching up", async move {
@@ -583,8 +580,7 @@ fn spawn_catch_up(node: &ClusterComponents, shards: Arc<ShardRouter>) -> watch::
                     wait_for_presence_grace(&replica, max_wait).await;
                 }
             };
-            let downtime = wait_for_downtime(&replica, &downtime_clock, started_at, max_wait);
-            tokio::join!(shards.catch_up(), downtime, grace);
+            tokio::join!(shards.catch_up(), grace);
             sender.send_replace(true);
         }
     });

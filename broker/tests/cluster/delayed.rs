@@ -108,6 +108,32 @@ async fn recovery_and_restore_do_not_shorten_a_delay_if_log_time_is_behind_the_w
 }
 
 #[apply(simulated!)]
+async fn downtime_is_counted_before_the_cluster_serves_or_not_at_all() {
+    const DOWNTIME_SECS: u64 = 30;
+    for (damaged, is_late_start) in [(0, false), (1, true)] {
+        let mut cluster = PROFILE.start_with(3, &[DELAYS_ON]).await;
+        let options = ClientOptions::v5("pump").persistent();
+        let mut pump = subscriber(&cluster, 0, &options, "cmd").await;
+        pump.publish(&format!("$delayed/{DOWNTIME_SECS}/cmd"), b"overdue", QoS::AtLeastOnce).await;
+        cluster.kill_all();
+        std::fs::write(cluster.nodes[damaged].spec.data_dir.join("clock"), "").expect("failed to write file");
+        tokio::time::sleep(Duration::from_secs(DOWNTIME_SECS)).await;
+        let first_count = if is_late_start { 2 } else { 3 };
+        cluster.nodes[..first_count].iter_mut().for_each(|node| node.spawn());
+        cluster.wait_until_ready(0).await;
+        let mut pump = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
+        let sent_at = Instant::now();
+        pump.publish("$delayed/10/cmd", b"new", QoS::AtLeastOnce).await;
+        cluster.nodes[first_count..].iter_mut().for_each(|node| node.spawn());
+        let earlier = pump.messages_before(b"new").await;
+        assert!(sent_at.elapsed() >= Duration::from_secs(10), "node {damaged}: {:?}", sent_at.elapsed());
+        // Two voters with right clocks outvote the third, if both are running.
+        assert_eq!(earlier.is_empty(), is_late_start, "node {damaged}");
+        cluster.kill_all();
+    }
+}
+
+#[apply(simulated!)]
 async fn retain_and_expiry_take_effect_when_the_message_is_due() {
     let cluster = PROFILE.start_with(1, &[DELAYS_ON]).await;
     let mut backend = connect(&cluster, 0, "backend").await;

@@ -19,8 +19,7 @@ use serde_json::Value;
 /// Fields of sinks that change with every attempt to deliver.
 const VOLATILE_FIELDS: [&str; 5] = ["position", "lag_seconds", "waiting", "dead_letters", "last_error"];
 
-/// How long all nodes stay stopped. The cluster's replicated clock ignores a downtime of up to about a second, which
-/// would shift each session's `disconnected_at` by as much. A longer downtime is added to that clock in full.
+/// How long all nodes stay stopped. The cluster's replicated clock must add this, or each session's `disconnected_at` would shift.
 const CLUSTER_DOWNTIME: Duration = Duration::from_secs(2);
 
 /// Counts the records that a sink has not delivered. Each failed attempt may move some from one field to the next.

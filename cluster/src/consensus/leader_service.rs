@@ -86,8 +86,8 @@ impl LeaderService {
         let group = self.groups.get(group_id).ok_or(NotLeader(None))?;
         let Some(term) = group.leader_term() else { return Err(NotLeader(group.leader())) };
         if group_id == GroupId::ROSTER {
-            // Log time is about to jump, which would shorten every delay that this batch starts. The caller retries.
-            if self.downtime_clock.has_undecided_downtime(self.replica.clock()) {
+            // Log time may be about to jump, which would shorten every delay that this batch starts. The caller retries.
+            if !self.downtime_clock.is_decided() {
                 return Err(NotLeader(None));
             }
             let decoded = RosterBatch::decode(batch.clone()).map_err(|error| reject_undecodable(&error))?;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rollcall_proto::time::BootTime;
-use rollcall_schema::ids::{GroupId, LogTime, NodeEpoch, NodeId};
+use rollcall_schema::ids::{GroupId, NodeEpoch, NodeId};
 use rollcall_schema::node::{PingReply, PingRequest, peer_reply, peer_request};
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::sync::Notify;
@@ -65,7 +65,7 @@ struct PingResults {
     timed_out_ping_at: BTreeMap<NodeId, BootTime>,
     /// The send time of each member's last ping that was answered.
     answered_ping_at: BTreeMap<NodeId, BootTime>,
-    clocks: BTreeMap<NodeId, ClockOffsets>,
+    clock_offsets_ms: BTreeMap<NodeId, i64>,
     /// The last response of each member, with the epoch in which it was given.
     last_replies: BTreeMap<NodeId, (NodeEpoch, PingReply)>,
 }
@@ -78,33 +78,11 @@ impl PingResults {
     }
 }
 
-/// The offsets of another node's clocks from the local ones.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct ClockOffsets {
-    /// How far its log time is ahead of the local boot time. This is a lower bound without a correction for latency,
-    /// because a wrong guess would push log time ahead.
-    log_time_ms: i64,
-    /// How far its wall clock is ahead of the local one.
-    pub wall_clock_ms: i64,
-}
-
-impl ClockOffsets {
-    /// Returns the peer's estimate of the current log time.
-    pub(crate) fn log_time(self) -> LogTime {
-        LogTime((boottime().as_millis() as i64 + self.log_time_ms).max(0) as u64)
-    }
-
-    /// Computes the offsets from the reply to a ping. The wall clock is assumed to have been read halfway through the
-    /// round trip. Returns `None` if the reply has no clocks.
-    fn from_reply(reply: &PingReply, sent_at: BootTime) -> Option<ClockOffsets> {
-        let now = boottime();
-        let half_round_trip_ms = (boottime().since(sent_at) / 2).as_millis() as i64;
-        let has_clocks = reply.log_time_ms != 0 && reply.wall_clock_ms != 0;
-        has_clocks.then(|| ClockOffsets {
-            log_time_ms: reply.log_time_ms as i64 - now.as_millis() as i64,
-            wall_clock_ms: reply.wall_clock_ms as i64 + half_round_trip_ms - wall_ms() as i64,
-        })
-    }
+/// Returns how far a peer's wall clock is ahead of the local one, or `None` if its reply to a ping has no clock. The clock is
+/// assumed to have been read halfway through the round trip.
+fn clock_offset_ms_in(reply: &PingReply, sent_at: BootTime) -> Option<i64> {
+    let half_round_trip_ms = (boottime().since(sent_at) / 2).as_millis() as i64;
+    (reply.wall_clock_ms != 0).then(|| reply.wall_clock_ms as i64 + half_round_trip_ms - wall_ms() as i64)
 }
 
 impl PeerMonitor {
@@ -218,9 +196,9 @@ impl PeerMonitor {
         join_all(pings).await.into_iter().flatten().collect()
     }
 
-    /// Returns the peer's clock offsets as of its last response.
-    pub(crate) fn clock_offsets(&self, node: NodeId) -> Option<ClockOffsets> {
-        self.results.lock().clocks.get(&node).copied()
+    /// Returns how far the peer's wall clock is ahead of the local one, as of its last response.
+    pub(crate) fn clock_offset_ms(&self, node: NodeId) -> Option<i64> {
+        self.results.lock().clock_offsets_ms.get(&node).copied()
     }
 
     pub(crate) async fn run(self: Arc<Self>) {
@@ -268,7 +246,7 @@ impl PeerMonitor {
         results.failed_pings.retain(|known, _| roster.nodes().get(*known).is_some());
         results.timed_out_ping_at.retain(|known, _| roster.nodes().get(*known).is_some());
         results.answered_ping_at.retain(|known, _| roster.nodes().get(*known).is_some());
-        results.clocks.retain(|known, _| roster.nodes().get(*known).is_some());
+        results.clock_offsets_ms.retain(|known, _| roster.nodes().get(*known).is_some());
         results.last_replies.retain(|known, _| roster.nodes().get(*known).is_some());
         drop(roster);
         results.last_response_at.retain(|known, _| {
@@ -310,13 +288,12 @@ impl PeerMonitor {
         reply.links.iter().for_each(|report| self.groups.links().record_report(report));
         self.callers.record_relayed(&reply.moved_callers);
         results.last_replies.insert(node, (epoch, reply.clone()));
-        if let Some(mut clocks) = ClockOffsets::from_reply(&reply, sent_at) {
-            // The wall clock's offset is wrong by up to half the round trip, which includes any pause of either node.
+        if let Some(offset_ms) = clock_offset_ms_in(&reply, sent_at) {
+            // The offset is wrong by up to half the round trip, which includes any pause of either node.
             let is_slow = boottime().since(sent_at) > self.config.route_lease / MAX_CLOCK_ROUND_TRIP_DIVISOR;
-            if is_slow && let Some(previous) = results.clocks.get(&node) {
-                clocks.wall_clock_ms = previous.wall_clock_ms;
+            if !is_slow || !results.clock_offsets_ms.contains_key(&node) {
+                results.clock_offsets_ms.insert(node, offset_ms);
             }
-            results.clocks.insert(node, clocks);
         }
         if let Some(last) = results.last_response_at.get_mut(&(node, epoch)) {
             *last = boottime();

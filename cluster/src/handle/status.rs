@@ -192,7 +192,7 @@ impl ClusterStatus {
         let others = others(&self.replica.roster());
         let status = |(id, name)| {
             let (silence, failed_pings) = self.peer_monitor.ping_status(id);
-            let clock_offset_ms = self.peer_monitor.clock_offsets(id).map(|clocks| clocks.wall_clock_ms);
+            let clock_offset_ms = self.peer_monitor.clock_offset_ms(id);
             let unacked_messages = self.links.unacked_count(id);
             let link_stalled_for = self.links.stalled_for(id);
             let has_unhealthy_disk = self.peer_monitor.has_unhealthy_disk(id);

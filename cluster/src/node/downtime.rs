@@ -3,6 +3,9 @@
 //! The node writes a checkpoint with the log time and two of the machine's clocks. After a restart within
 //! the same boot, the monotonic clock tells how much time has passed. After a reboot only the wall clock can, and it
 //! may be wrong. So the leader trusts no single node, only what a majority has measured.
+//!
+//! The downtime is added once, before the roster commits anything. Adding more later would end the delays and expiry intervals
+//! early that have begun since.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -23,17 +26,7 @@ const CHECKPOINT_FILE_NAME: &str = "clock";
 /// How often the last checkpoint is compared with the clocks.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 /// A new checkpoint is written only if the last one is off by more than this, because each write wears flash storage.
-const MAX_CHECKPOINT_ERROR_MS: u64 = 250;
-/// How often the writer checks whether log time is valid yet.
-const LOG_START_POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// How far an estimate may be ahead of log time without counting as downtime. Entries are applied with some delay, so
-/// log time always lags a little. It must be small: a node that kept running still counts the downtime that a restarted leader
-/// has ignored, so log time would jump by that much when this node leads.
-pub(crate) const LOG_TIME_TOLERANCE_MS: u64 = 100;
-/// The tolerance once the roster commits again. It is larger, because the nodes' estimates differ a little. Otherwise a downtime
-/// that the leader has just ignored could be added after all, and end the delays that have begun since too early.
-pub(crate) const RUNNING_TOLERANCE_MS: u64 = 2_000;
+pub(crate) const MAX_CHECKPOINT_ERROR_MS: u64 = 250;
 
 /// The log time and the machine's clocks at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,10 +85,8 @@ impl ClockCheckpoint {
 pub(crate) struct DowntimeClock {
     checkpoint_path: PathBuf,
     estimate: LogClock,
-    /// Whether this node, as the roster's leader, has decided how much of its downtime counts.
+    /// Whether a leader has decided how much of the downtime counts. The estimate has then served its purpose.
     is_decided: AtomicBool,
-    /// Whether log time has come close to the estimate, which has then served its purpose.
-    is_reached: AtomicBool,
 }
 
 impl DowntimeClock {
@@ -104,8 +95,7 @@ impl DowntimeClock {
         let clock = DowntimeClock {
             checkpoint_path: data_dir.join(CHECKPOINT_FILE_NAME),
             estimate: LogClock::default(),
-            is_decided: AtomicBool::new(false),
-            is_reached: AtomicBool::new(false),
+            is_decided: AtomicBool::new(is_new),
         };
         if is_new {
             return clock;
@@ -126,54 +116,34 @@ impl DowntimeClock {
         clock
     }
 
-    /// Returns the estimated log time, or 0 if the node has no estimate, and once the log includes the downtime.
+    /// Returns the estimated log time, or 0 if the node has no estimate, and once the downtime is decided.
     pub(crate) fn now(&self) -> LogTime {
-        if self.is_reached.load(Ordering::Acquire) { LogTime(0) } else { self.estimate.now() }
+        if self.is_decided() { LogTime(0) } else { self.estimate.now() }
     }
 
-    /// Discards the estimate if `log_time` is within `tolerance_ms` of it. Each election loses a little log time, so the rest would
-    /// grow beyond the tolerance one day. Log time would then jump, and end the delays that have begun since too early.
-    pub(crate) fn discard_if_reached(&self, log_time: LogTime, tolerance_ms: u64) {
-        if log_time.after(tolerance_ms) >= self.now() {
-            self.is_reached.store(true, Ordering::Release);
-        }
-    }
-
-    /// Returns whether this node has measured downtime that `clock` lacks, and has not compared it with the other
-    /// voters yet.
-    pub(crate) fn has_undecided_downtime(&self, clock: &LogClock) -> bool {
-        !self.is_decided.load(Ordering::Acquire) && clock.now().after(LOG_TIME_TOLERANCE_MS) < self.now()
+    /// Returns false if this node must compare its estimate with the other voters before it commits as the roster's leader.
+    pub(crate) fn is_decided(&self) -> bool {
+        self.is_decided.load(Ordering::Acquire)
     }
 
     pub(crate) fn mark_decided(&self) {
         self.is_decided.store(true, Ordering::Release);
     }
 
-    /// Writes a checkpoint, and another whenever a clock has drifted or jumped. Never returns.
+    /// Writes a checkpoint once this node has registered, and another whenever a clock has drifted or jumped. Never returns.
     pub(crate) async fn write_checkpoints(
         self: Arc<Self>,
         clock: Arc<LogClock>,
         mut epoch: watch::Receiver<NodeEpoch>,
     ) {
-        // Until a restarted node has registered, its log clock comes from replayed entries, and lacks the node's own downtime.
-        // A checkpoint of that would fall further behind with each restart, until the voters disagreed about a later downtime.
-        if self.now() != LogTime(0) {
-            drop(epoch.wait_for(|epoch| *epoch != NodeEpoch(0)).await);
-        }
-        let started = boottime();
+        // Until then, the log clock comes from replayed entries, and is behind by their age.
+        drop(epoch.wait_for(|epoch| *epoch != NodeEpoch(0)).await);
+        // A leader has committed the registration, so it has made its decision.
+        self.mark_decided();
         let mut last_written: Option<ClockCheckpoint> = None;
         loop {
             let checkpoint_path = self.checkpoint_path.clone();
-            let log_time = clock.now();
-            // Keep the old checkpoint until the log includes the downtime, or it would be lost.
-            let lacks_downtime =
-                log_time.after(LOG_TIME_TOLERANCE_MS) < self.now() && boottime() < started + CHECKPOINT_INTERVAL;
-            if log_time == LogTime(0) || lacks_downtime {
-                sleep(LOG_START_POLL_INTERVAL).await;
-                continue;
-            }
-            self.discard_if_reached(log_time, LOG_TIME_TOLERANCE_MS);
-            let checkpoint = ClockCheckpoint::now(log_time.0);
+            let checkpoint = ClockCheckpoint::now(clock.now().0);
             if last_written.as_ref().is_none_or(|last| !last.predicts(&checkpoint)) {
                 let writing =
                     run_blocking(move || write_checkpoint(&checkpoint_path, &checkpoint).map(|()| checkpoint));
@@ -276,13 +246,11 @@ mod tests {
     }
 
     #[test]
-    fn downtime_within_the_tolerance_is_never_added_later() {
+    fn estimate_is_discarded_once_the_downtime_is_decided() {
         let tmp = tempfile::tempdir().unwrap();
         let clock = DowntimeClock::load(tmp.path(), false);
-        let estimate = clock.now();
-        clock.discard_if_reached(estimate.before(HOUR_MS), LOG_TIME_TOLERANCE_MS);
-        assert!(clock.now() >= estimate);
-        clock.discard_if_reached(clock.now(), LOG_TIME_TOLERANCE_MS);
+        assert!(!clock.is_decided() && clock.now() > LogTime(0));
+        clock.mark_decided();
         assert_eq!(clock.now(), LogTime(0));
     }
 
