@@ -133,6 +133,26 @@ async fn downtime_is_counted_before_the_cluster_serves_or_not_at_all() {
     }
 }
 
+#[cfg(target_os = "linux")]
+#[apply(simulated!)]
+async fn restarted_leader_without_a_clock_takes_the_time_of_a_voter_that_kept_running() {
+    let mut cluster = PROFILE.start_with(3, &[DELAYS_ON]).await;
+    let survivor = cluster.follower().await;
+    let majority = cluster.others(survivor);
+    let mut pump = connect(&cluster, survivor, "pump").await;
+    // The survivor misses an entry, so the restarted node becomes the leader.
+    rollcall_simulator::scripted::faults::isolate(&cluster.nodes[survivor].spec);
+    connect(&cluster, majority[0], "passer-by").await.disconnect().await;
+    majority.iter().for_each(|node| cluster.nodes[*node].kill());
+    rollcall_simulator::scripted::faults::heal_network();
+    assert!(pump.is_closed_within(HANG_TIMEOUT).await);
+    let restarted = &mut cluster.nodes[majority[0]];
+    std::fs::write(restarted.spec.data_dir.join("clock"), "").expect("failed to write file");
+    restarted.spawn();
+    restarted.wait_until_ready().await;
+    assert_eq!(restarted.log_lines("advancing log time after cluster downtime").len(), 1);
+}
+
 #[apply(simulated!)]
 async fn retain_and_expiry_take_effect_when_the_message_is_due() {
     let cluster = PROFILE.start_with(1, &[DELAYS_ON]).await;

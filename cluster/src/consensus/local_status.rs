@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use rollcall_schema::ids::{GroupId, NodeId};
+use rollcall_schema::ids::{GroupId, NodeEpoch, NodeId};
 use rollcall_schema::node::{GroupList, PingReply, ShardSummary, VoterSet};
 use rollcall_util::clock::{boottime, wall_ms};
 use rollcall_util::watch::WatchExt as _;
@@ -89,6 +89,8 @@ impl LocalStatus {
             instance_id: self.instance_id,
             unhealthy_disk: self.disk_health.get().is_unhealthy
                 || matches!(self.config.supervisor.failure(), Some(NodeFailure::Disk(_))),
+            // A node that has never run has no downtime to decide, but only knows the time once it has registered.
+            is_downtime_decided: self.downtime_clock.is_decided() && self.replica.epoch().get() != NodeEpoch(0),
             log_time_ms: self.replica.clock().now().max(self.downtime_clock.now()).0,
             wall_clock_ms: wall_ms(),
             is_stopping: self.is_stopping.load(Ordering::Acquire),

@@ -30,6 +30,13 @@ pub(crate) struct TimeSync {
     pub peer_monitor: Arc<PeerMonitor>,
 }
 
+/// The current log time according to one voter.
+struct VoterTime {
+    time: LogTime,
+    /// Whether it has been running since it last applied a current entry.
+    has_kept_running: bool,
+}
+
 impl TimeSync {
     /// Adjusts both clocks once. Call it only while this node leads the roster.
     ///
@@ -52,14 +59,19 @@ impl TimeSync {
         true
     }
 
-    /// Returns the log time that a majority of the voters has reached, or `None` if too few respond. The periodic pings cannot
-    /// supply it, because they only go to nodes that the roster lists as up.
+    /// Returns the log time of a voter that has kept running, or else the one that a majority has reached, or `None` if too few respond.
+    /// The periodic pings cannot supply it, because they only go to nodes that the roster lists as up.
     async fn request_quorum_time(&self) -> Option<LogTime> {
         let voters = self.group.voters();
         let mut requests: FuturesUnordered<_> = voters.iter().map(|voter| self.request_estimate(*voter)).collect();
         let mut estimates = Vec::new();
         while let Some(estimate) = requests.next().await {
-            estimates.extend(estimate);
+            let Some(VoterTime { time, has_kept_running }) = estimate else { continue };
+            // Such a voter needs no wall clock to know the time. It would also continue with that time once it leads.
+            if has_kept_running {
+                return Some(time);
+            }
+            estimates.push(time);
             // If the first majority disagrees, one of them has a wrong clock, which the remaining voters can outvote.
             let agrees = |time: LogTime| estimates.iter().all(|other| other.since(time) <= MAX_CHECKPOINT_ERROR_MS);
             if quorum_time(voters.len(), estimates.clone()).is_some_and(agrees) {
@@ -69,12 +81,12 @@ impl TimeSync {
         quorum_time(voters.len(), estimates)
     }
 
-    async fn request_estimate(&self, voter: NodeId) -> Option<LogTime> {
+    async fn request_estimate(&self, voter: NodeId) -> Option<VoterTime> {
         let Self { replica, downtime_clock, peers, config, .. } = self;
         if voter == replica.node_id() {
-            return Some(downtime_clock.now().max(replica.clock().now()));
+            return Some(VoterTime { time: downtime_clock.now().max(replica.clock().now()), has_kept_running: false });
         }
         let reply = peers.ping(voter, &self.group.address_of(voter)?, config.rpc_timeout).await?;
-        Some(LogTime(reply.log_time_ms))
+        Some(VoterTime { time: LogTime(reply.log_time_ms), has_kept_running: reply.is_downtime_decided })
     }
 }
