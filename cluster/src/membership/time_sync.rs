@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{LogTime, NodeId};
+use rollcall_util::clock::boottime;
 
 use crate::consensus::groups::RaftGroup;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::peer_monitor::PeerMonitor;
 use crate::node::config::ClusterNodeConfig;
-use crate::node::downtime::{DowntimeClock, MAX_CHECKPOINT_ERROR_MS, median_offset_ms, quorum_time};
+use crate::node::downtime::{DowntimeClock, median_offset_ms, quorum_time};
 use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;
 
@@ -65,20 +67,20 @@ impl TimeSync {
         let voters = self.group.voters();
         let mut requests: FuturesUnordered<_> = voters.iter().map(|voter| self.request_estimate(*voter)).collect();
         let mut estimates = Vec::new();
+        // A majority is not enough, because machines that have rebooted together can agree on a wrong time.
         while let Some(estimate) = requests.next().await {
             let Some(VoterTime { time, has_kept_running }) = estimate else { continue };
             // Such a voter needs no wall clock to know the time. It would also continue with that time once it leads.
             if has_kept_running {
                 return Some(time);
             }
-            estimates.push(time);
-            // If the first majority disagrees, one of them has a wrong clock, which the remaining voters can outvote.
-            let agrees = |time: LogTime| estimates.iter().all(|other| other.since(time) <= MAX_CHECKPOINT_ERROR_MS);
-            if quorum_time(voters.len(), estimates.clone()).is_some_and(agrees) {
-                break;
-            }
+            estimates.push((time, boottime()));
         }
-        quorum_time(voters.len(), estimates)
+        // Waiting for a voter that does not respond has taken time too. A log that has not begun has no time to advance.
+        let current = |(time, received_at): (LogTime, BootTime)| {
+            if time == LogTime(0) { time } else { time.after(boottime().since(received_at).as_millis() as u64) }
+        };
+        quorum_time(voters.len(), estimates.into_iter().map(current).collect())
     }
 
     async fn request_estimate(&self, voter: NodeId) -> Option<VoterTime> {

@@ -26,7 +26,7 @@ const CHECKPOINT_FILE_NAME: &str = "clock";
 /// How often the last checkpoint is compared with the clocks.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 /// A new checkpoint is written only if the last one is off by more than this, because each write wears flash storage.
-pub(crate) const MAX_CHECKPOINT_ERROR_MS: u64 = 250;
+const MAX_CHECKPOINT_ERROR_MS: u64 = 250;
 
 /// The log time and the machine's clocks at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
