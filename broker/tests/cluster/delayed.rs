@@ -141,16 +141,18 @@ async fn restarted_leader_without_a_clock_takes_the_time_of_a_voter_that_kept_ru
     let majority = cluster.others(survivor);
     let mut pump = connect(&cluster, survivor, "pump").await;
     // The survivor misses an entry, so a restarted node becomes the leader.
+    rollcall_simulator::scripted::faults::reject_on_cut_links();
     rollcall_simulator::scripted::faults::isolate(&cluster.nodes[survivor].spec);
     connect(&cluster, majority[0], "passer-by").await.disconnect().await;
     majority.iter().for_each(|node| cluster.nodes[*node].kill());
-    rollcall_simulator::scripted::faults::heal_network();
     assert!(pump.is_closed_within(HANG_TIMEOUT).await);
+    rollcall_simulator::scripted::faults::heal_network();
     for node in &majority {
         std::fs::write(cluster.nodes[*node].spec.data_dir.join("clock"), "").expect("failed to write file");
         cluster.nodes[*node].spawn();
     }
     cluster.wait_until_all_ready().await;
+    assert_ne!(cluster.leader().await, survivor);
     let lines =
         majority.iter().flat_map(|node| cluster.nodes[*node].log_lines("advancing log time after cluster downtime"));
     let lines: Vec<_> = lines.collect();
