@@ -65,7 +65,7 @@ fn document_paths() -> Vec<PathBuf> {
         ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "helm/rollcall/README.md"]
             .map(Into::into)
             .into();
-    for dir in ["docs", "docs/design", "docs/guides", "docs/reference", "docs/tutorials"] {
+    for dir in ["docs", "docs/concepts", "docs/design", "docs/guides", "docs/reference", "docs/tutorials"] {
         let others = std::fs::read_dir(workspace_root().join(dir)).expect("failed to list documents");
         let others = others.map(|item| Path::new(dir).join(item.expect("failed to read directory entry").file_name()));
         documents.extend(others.filter(|path| path.extension().is_some_and(|extension| extension == "md")));
