@@ -81,9 +81,8 @@ impl BodyFile {
     pub fn verify(&self) -> io::Result<u64> {
         self.checked(|| {
             let file = open_uncached(&self.path)?;
-            for (body, place) in BodyTable::read(&file, self.id, self.size_bytes())?.iter() {
-                file::read_body(&file, self.id, body, place)?;
-            }
+            let table = BodyTable::read(&file, self.id, self.size_bytes())?;
+            file::verify_records(file, self.id, &table)?;
             Ok(self.size_bytes())
         })
     }

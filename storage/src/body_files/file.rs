@@ -11,7 +11,7 @@
 //! version.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, BufReader, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
@@ -27,6 +27,8 @@ pub(super) const TRAILER_BYTES: usize = 8;
 pub const BODY_OVERHEAD_BYTES: u64 = (CRC_BYTES + ENTRY_BYTES) as u64;
 /// The most bodies in one file. It bounds the time that reading its table takes.
 const MAX_BODIES_PER_FILE: usize = 65_536;
+/// How much of a file is read at once to verify it. A system call for each small record would cost several times its checksum.
+const VERIFY_BUFFER_BYTES: usize = 64 << 10;
 
 /// How much of a body file is written between two syncs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,6 +59,10 @@ pub(super) struct BodyPlace {
 impl BodyPlace {
     pub fn end_offset(self) -> u64 {
         self.end.into()
+    }
+
+    fn record_len(self) -> usize {
+        self.end.saturating_sub(self.start) as usize
     }
 }
 
@@ -151,7 +157,7 @@ fn record_end(entry: &[u8; ENTRY_BYTES]) -> u32 {
 }
 
 fn read_record(file: &File, place: BodyPlace) -> io::Result<Vec<u8>> {
-    let mut record = vec![0; place.end.saturating_sub(place.start) as usize];
+    let mut record = vec![0; place.record_len()];
     file.read_exact_at(&mut record, place.start.into())?;
     Ok(record)
 }
@@ -165,10 +171,27 @@ pub(super) fn read_unverified_body(file: &File, place: BodyPlace) -> Option<Byte
 /// Reads the record at `place`, and returns its body if the checksum is right.
 pub(super) fn read_body(file: &File, file_id: u64, body: u64, place: BodyPlace) -> io::Result<Bytes> {
     let record = read_record(file, place)?;
+    verify_record(file_id, body, &record)?;
+    Ok(Bytes::from(record).slice(CRC_BYTES..))
+}
+
+/// Verifies the checksums of all records of a newly opened file. They lie one after the other from its start.
+pub(super) fn verify_records(file: File, file_id: u64, table: &BodyTable) -> io::Result<()> {
+    let mut reader = BufReader::with_capacity(VERIFY_BUFFER_BYTES, file);
+    let mut record = Vec::new();
+    for (body, place) in table.iter() {
+        record.resize(place.record_len(), 0);
+        reader.read_exact(&mut record)?;
+        verify_record(file_id, body, &record)?;
+    }
+    Ok(())
+}
+
+fn verify_record(file_id: u64, body: u64, record: &[u8]) -> io::Result<()> {
     if record.split_first_chunk().is_none_or(|(crc, bytes)| *crc != checksum(file_id, body, bytes)) {
         return Err(io::Error::new(io::ErrorKind::InvalidData, format!("message {body} has a wrong checksum")));
     }
-    Ok(Bytes::from(record).slice(CRC_BYTES..))
+    Ok(())
 }
 
 pub(super) fn checksum(file_id: u64, number: u64, bytes: &[u8]) -> [u8; CRC_BYTES] {
