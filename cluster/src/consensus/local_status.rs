@@ -91,7 +91,7 @@ impl LocalStatus {
                 || matches!(self.config.supervisor.failure(), Some(NodeFailure::Disk(_))),
             // A node that has never run has no downtime to decide, but only knows the time once it has registered.
             is_downtime_decided: self.downtime_clock.is_decided() && self.replica.epoch().get() != NodeEpoch(0),
-            log_time_ms: self.replica.clock().now().max(self.downtime_clock.now()).0,
+            log_time_ms: self.downtime_clock.log_time(self.replica.clock()).0,
             wall_clock_ms: wall_ms(),
             is_stopping: self.is_stopping.load(Ordering::Acquire),
             low_disk_space: is_low,

@@ -1,7 +1,8 @@
 //! Keeps the cluster's two clocks right, on the roster leader.
 //!
-//! After all nodes were stopped, it advances log time by the downtime that a majority of the voters has measured. It
-//! also points the cluster's wall clock at the median of the voters' wall clocks.
+//! A leader that has just restarted first asks the voters for the log time. It takes the time of a voter that has kept running.
+//! If all of them were stopped, it adds the downtime that a majority has measured. It also points the cluster's wall clock at the
+//! median of the voters' wall clocks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +51,11 @@ impl TimeSync {
         if self.downtime_clock.is_decided() {
             return true;
         }
-        let Some(time) = self.request_quorum_time().await else { return false };
+        let Some(time) = self.request_log_time().await else { return false };
+        // Another leader may have decided while the voters responded. Its decision stands, because the downtime is added only once.
+        if self.downtime_clock.is_decided() {
+            return true;
+        }
         let clock = self.replica.clock();
         let downtime = Duration::from_millis(time.since(clock.now()));
         if !downtime.is_zero() {
@@ -63,7 +68,7 @@ impl TimeSync {
 
     /// Returns the log time of a voter that has kept running, or else the one that a majority has reached, or `None` if too few respond.
     /// The periodic pings cannot supply it, because they only go to nodes that the roster lists as up.
-    async fn request_quorum_time(&self) -> Option<LogTime> {
+    async fn request_log_time(&self) -> Option<LogTime> {
         let voters = self.group.voters();
         let mut requests: FuturesUnordered<_> = voters.iter().map(|voter| self.request_estimate(*voter)).collect();
         let mut estimates = Vec::new();
@@ -86,7 +91,7 @@ impl TimeSync {
     async fn request_estimate(&self, voter: NodeId) -> Option<VoterTime> {
         let Self { replica, downtime_clock, peers, config, .. } = self;
         if voter == replica.node_id() {
-            return Some(VoterTime { time: downtime_clock.now().max(replica.clock().now()), has_kept_running: false });
+            return Some(VoterTime { time: downtime_clock.log_time(replica.clock()), has_kept_running: false });
         }
         let reply = peers.ping(voter, &self.group.address_of(voter)?, config.rpc_timeout).await?;
         Some(VoterTime { time: LogTime(reply.log_time_ms), has_kept_running: reply.is_downtime_decided })

@@ -2,10 +2,10 @@
 //!
 //! The node writes a checkpoint with the log time and two of the machine's clocks. After a restart within
 //! the same boot, the monotonic clock tells how much time has passed. After a reboot only the wall clock can, and it
-//! may be wrong. So the leader trusts no single node, only what a majority has measured.
+//! may be wrong. So unless a voter has kept running, the leader trusts only what a majority has measured.
 //!
-//! The downtime is added once, before the roster commits anything. Adding more later would end the delays and expiry intervals
-//! early that have begun since.
+//! The downtime is added once, before the roster commits anything. A later addition would shorten every delay and expiry interval
+//! that has begun in between.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -121,6 +121,11 @@ impl DowntimeClock {
         if self.is_decided() { LogTime(0) } else { self.estimate.now() }
     }
 
+    /// Returns the time of the roster's `clock`, or the estimate if that is later.
+    pub(crate) fn log_time(&self, clock: &LogClock) -> LogTime {
+        self.now().max(clock.now())
+    }
+
     /// Returns false if this node must compare its estimate with the other voters before it commits as the roster's leader.
     pub(crate) fn is_decided(&self) -> bool {
         self.is_decided.load(Ordering::Acquire)
@@ -130,7 +135,8 @@ impl DowntimeClock {
         self.is_decided.store(true, Ordering::Release);
     }
 
-    /// Writes a checkpoint once this node has registered, and another whenever a clock has drifted or jumped. Never returns.
+    /// Waits until this node has registered, which also decides the downtime. Then writes a checkpoint, and another whenever a clock
+    /// has drifted or jumped. Never returns.
     pub(crate) async fn write_checkpoints(
         self: Arc<Self>,
         clock: Arc<LogClock>,
