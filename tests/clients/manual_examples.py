@@ -9,7 +9,8 @@ The languages name the kinds of blocks to run:
   sh       A script that must succeed.
   http     A request that the server on port 9000 must get.
 
-A block that begins with `# Needs` depends on something outside, and is skipped.
+A block that begins with `# Needs` depends on something outside, and is skipped. But those of the operations guide that need
+the cluster of the production tutorial run after that tutorial.
 The examples run against `rollcall dev`, unless the first block starts a broker itself or copies the files for one.
 """
 
@@ -33,7 +34,8 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 VARYING = r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|\d{4}-\d\d-\d\d[T ][\d:.]+Z?|\d{4,}"
 # Commands that continue over several lines do so with a backslash or a here-document.
 COMMAND = r"[^\n]*<<'END'\n.*?\nEND\n|.*?(?<!\\)\n"
-LOCAL_HOSTS = "localhost,127.0.0.1,127.0.0.11,127.0.0.12,127.0.0.13"
+LOCAL_HOSTS = "localhost,127.0.0.1,127.0.0.11,127.0.0.12,127.0.0.13,127.0.0.14"
+NEEDS_TUTORIAL = "# Needs the cluster of the production tutorial"
 requests = []
 
 
@@ -99,11 +101,24 @@ def check_request(example):
     wait_for(example, requests.copy, has_arrived)
 
 
+def find_blocks(page):
+    blocks = re.findall(rf"^( *)```({'|'.join(LANGUAGES)})\n(.*?)^\1```", page, re.MULTILINE | re.DOTALL)
+    return [(language, re.sub(f"(?m)^{indent}", "", block)) for indent, language, block in blocks]
+
+
+def blocks_that_continue_the_tutorial():
+    blocks = find_blocks((REPOSITORY / "docs/guides/operations.md").read_text())
+    blocks = [(language, block) for language, block in blocks if block.startswith(NEEDS_TUTORIAL)]
+    assert blocks, "the operations guide does not continue the tutorial"
+    return blocks
+
+
 def follow_page():
-    blocks = re.findall(rf"^( *)```({'|'.join(LANGUAGES)})\n(.*?)^\1```", PAGE, re.MULTILINE | re.DOTALL)
-    blocks = [(language, re.sub(f"(?m)^{indent}", "", block)) for indent, language, block in blocks]
+    blocks = find_blocks(PAGE)
     assert blocks, "the page has no examples"
     blocks = [(language, block) for language, block in blocks if not block.startswith("# Needs ")]
+    if Path(sys.argv[2]).name == "production.md":
+        blocks += blocks_that_continue_the_tutorial()
     if blocks and not re.search(r"rollcall (serve|import)|examples/production", blocks[0][1]):
         start("rollcall dev")
         check_command("rollcall ctl wait --nodes 3 --replicas 3\nthe cluster is ready")

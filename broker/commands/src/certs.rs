@@ -21,6 +21,7 @@ use crate::terminal::TextTable;
 
 /// `rollcall certs renew` renews certificates that expire within this time.
 const RENEWAL_WINDOW: Duration = Duration::from_secs(30 * 24 * 3600);
+const LISTENER_FILE_STEM: &str = "listener";
 
 /// Arguments of `rollcall certs`.
 #[derive(Debug, Args)]
@@ -42,12 +43,18 @@ enum CertsCommand {
         /// The host in the node's cluster.rpc_advertise, and any other names or addresses that it has
         #[arg(required = true, value_parser = parse_host)]
         hosts: Vec<String>,
+        /// Add the other hosts to the existing certificate of the first one. Its key stays the same
+        #[arg(long)]
+        add: bool,
     },
     /// Issue a certificate for MQTT listeners and the HTTP interface
     Listener {
         /// The names and addresses that clients connect to
         #[arg(required = true, value_parser = parse_host)]
         hosts: Vec<String>,
+        /// Add these hosts to the existing certificate. Its key stays the same, and nodes load it automatically
+        #[arg(long)]
+        add: bool,
     },
     /// Issue a certificate that a client can authenticate with
     Client {
@@ -76,18 +83,30 @@ pub fn run(options: &CertsOptions) -> Result<(), CertsError> {
         Ok(())
     };
     match command {
-        CertsCommand::Node { hosts } => issue(
-            format!("node-{}", hosts[0]),
+        CertsCommand::Node { hosts, add: true } => add_hosts(options, &node_file_stem(hosts), hosts),
+        CertsCommand::Listener { hosts, add: true } => add_hosts(options, LISTENER_FILE_STEM, hosts),
+        CertsCommand::Node { hosts, add: false } => issue(
+            node_file_stem(hosts),
             CertificateSubject::for_hosts(hosts, &[KeyPurpose::Server, KeyPurpose::Client]),
         ),
-        CertsCommand::Listener { hosts } => {
-            issue("listener".into(), CertificateSubject::for_hosts(hosts, &[KeyPurpose::Server]))
+        CertsCommand::Listener { hosts, add: false } => {
+            issue(LISTENER_FILE_STEM.into(), CertificateSubject::for_hosts(hosts, &[KeyPurpose::Server]))
         }
         CertsCommand::Client { name } if !is_valid_client_name(name) => Err(CertsError::InvalidClientName),
         CertsCommand::Client { name } => issue(format!("client-{name}"), CertificateSubject::for_client(name)),
         CertsCommand::Renew { all } => renew(options, *all),
         CertsCommand::List => list(options),
     }
+}
+
+fn node_file_stem(hosts: &[String]) -> String {
+    format!("node-{}", hosts[0])
+}
+
+fn add_hosts(options: &CertsOptions, file_stem: &str, hosts: &[String]) -> Result<(), CertsError> {
+    let certificate = CertificateDir::open(&options.dir)?.add_hosts(file_stem, hosts, options.validity)?;
+    println!("{} is now valid for {}", certificate.path.display(), certificate.subject.hosts.join(", "));
+    Ok(())
 }
 
 fn renew(options: &CertsOptions, all: bool) -> Result<(), CertsError> {

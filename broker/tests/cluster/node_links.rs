@@ -182,6 +182,33 @@ async fn certificate_of_another_authority_is_not_loaded_and_health_names_a_rejec
 }
 
 #[tokio::test]
+async fn hosts_are_added_to_a_certificate_without_changing_its_key_or_shortening_it() {
+    let [used, other] = [(); 2].map(|()| tempfile::tempdir().expect("failed to create temp dir"));
+    let certs = async |dir: &TempDir, line: &str| {
+        let folder = dir.path().display().to_string();
+        let arguments: Vec<_> = ["certs", "--folder", &folder].into_iter().chain(line.split(' ')).collect();
+        combined_output(&run_rollcall(&arguments, None).await)
+    };
+    let read = |name: &str| std::fs::read(used.path().join(name)).expect("failed to read file");
+    certs(&used, "listener a --lasts 3000d").await;
+    let key = read("listener.key");
+    let listed = certs(&used, "list").await;
+    let expiry = listed.split_whitespace().last().expect("nothing is listed");
+    assert!(certs(&used, "listener a b").await.contains("`--add` gives"));
+    assert!(certs(&used, "listener --add b a 10.0.0.4").await.contains("is now valid for a, b, 10.0.0.4"));
+    assert_eq!(read("listener.key"), key);
+    assert!(certs(&used, "list").await.contains(expiry));
+    certs(&used, "node a").await;
+    assert!(certs(&used, "node --add a b").await.contains("node-a.pem is now valid for a, b"));
+
+    certs(&other, "listener a").await;
+    std::fs::copy(other.path().join("listener.pem"), used.path().join("listener.pem")).expect("failed to copy");
+    let foreign = read("listener.pem");
+    assert!(certs(&used, "listener --add c").await.contains("was not issued by the authority in its folder"));
+    assert_eq!(read("listener.pem"), foreign);
+}
+
+#[tokio::test]
 async fn renewal_needs_the_key_of_a_listed_authority() {
     let [used, new] = [(); 2].map(|()| tempfile::tempdir().expect("failed to create temp dir"));
     let certs = async |dir: &TempDir, command: &str, argument: &str| {

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rcgen::KeyPair;
 use rollcall_util::text;
@@ -63,12 +63,7 @@ impl CertificateDir {
         subject: &CertificateSubject,
         validity: Duration,
     ) -> Result<IssuedFiles, CertsError> {
-        // IPv6 addresses and wildcard names contain characters that do not belong in file names.
-        let file_stem = file_stem.replace([':', '*'], "_");
-        let issued = IssuedFiles {
-            cert: self.path.join(format!("{file_stem}.pem")),
-            key: self.path.join(format!("{file_stem}.key")),
-        };
+        let issued = self.files_of(file_stem);
         if let Some(path) = [&issued.cert, &issued.key].into_iter().find(|path| path.exists()) {
             return Err(CertsError::AlreadyExists { path: path.clone() });
         }
@@ -76,6 +71,37 @@ impl CertificateDir {
         write_atomically(&issued.key, &key, FileVisibility::Service)?;
         write_atomically(&issued.cert, &cert, FileVisibility::Public)?;
         Ok(issued)
+    }
+
+    fn files_of(&self, file_stem: &str) -> IssuedFiles {
+        // IPv6 addresses and wildcard names contain characters that do not belong in file names.
+        let file_stem = file_stem.replace([':', '*'], "_");
+        IssuedFiles {
+            cert: self.path.join(format!("{file_stem}.pem")),
+            key: self.path.join(format!("{file_stem}.key")),
+        }
+    }
+
+    /// Renews `FILE_STEM.pem` with more hosts, and returns the new certificate. It expires no earlier than the old one.
+    pub fn add_hosts(
+        &self,
+        file_stem: &str,
+        hosts: &[String],
+        validity: Duration,
+    ) -> Result<CertificateFile, CertsError> {
+        let mut certificate = CertificateFile::read(&self.files_of(file_stem).cert)?;
+        // The clients of a certificate from another issuer would not trust its replacement.
+        if self.find_issuer(&certificate)?.is_none() {
+            return Err(CertsError::ForeignCertificate { path: certificate.path });
+        }
+        for host in hosts {
+            if !certificate.subject.hosts.contains(host) {
+                certificate.subject.hosts.push(host.clone());
+            }
+        }
+        let remaining = certificate.not_after.duration_since(SystemTime::now()).unwrap_or_default();
+        self.renew(&certificate, validity.max(remaining))?;
+        CertificateFile::read(&certificate.path)
     }
 
     /// Replaces a certificate with a newly signed one. The key is reused, so the two files match whenever they are
@@ -92,14 +118,17 @@ impl CertificateDir {
 
     /// Fails if a newer authority in `ca.pem` has issued the certificate. Renewing it would undo a replacement.
     fn check_not_superseded(&self, certificate: &CertificateFile) -> Result<(), CertsError> {
-        let bundle = self.path.join("ca.pem");
-        let verifier = ChainVerifier::new(PemFile::read(&bundle)?.trusted_certificates()?);
-        let Some(issuer) = verifier.verify_client(&certificate.der, &[], UnixTime::now()).authority else {
-            return Ok(());
-        };
-        if self.authority.is_superseded_by(&CertificateFile::from_der(&bundle, &issuer.to_vec().into())?) {
+        if self.find_issuer(certificate)?.is_some_and(|issuer| self.authority.is_superseded_by(&issuer)) {
             return Err(CertsError::SupersededAuthority { path: certificate.path.clone() });
         }
         Ok(())
+    }
+
+    /// Returns the authority in `ca.pem` that has issued the certificate.
+    fn find_issuer(&self, certificate: &CertificateFile) -> Result<Option<CertificateFile>, CertsError> {
+        let bundle = self.path.join("ca.pem");
+        let verifier = ChainVerifier::new(PemFile::read(&bundle)?.trusted_certificates()?);
+        let issuer = verifier.verify_client(&certificate.der, &[], UnixTime::now()).authority;
+        issuer.map(|issuer| CertificateFile::from_der(&bundle, &issuer.to_vec().into())).transpose()
     }
 }

@@ -14,7 +14,7 @@ pub enum CertsError {
     Pem(#[from] PemError),
     #[error("{path} cannot be used: {reason}", path = .path.display())]
     Unusable { path: PathBuf, reason: String },
-    #[error("{path} exists already: to extend it, use `rollcall certs renew`; to change its names, remove it first", path = .path.display())]
+    #[error("{path} exists already, and may be in use: `rollcall certs renew` extends it, and `--add` gives a node's or listener's certificate more hosts", path = .path.display())]
     AlreadyExists { path: PathBuf },
     #[error("{path} is missing, and without it no certificates can be issued: run this where the authority was created", path = .path.display())]
     MissingAuthority { path: PathBuf },
@@ -22,6 +22,8 @@ pub enum CertsError {
     ForeignAuthorityKey { path: PathBuf },
     #[error("{path} is from a newer authority in ca.pem than ca.key: renew it with the key of that one", path = .path.display())]
     SupersededAuthority { path: PathBuf },
+    #[error("{path} was not issued by the authority in its folder: ask its issuer for a certificate with more hosts", path = .path.display())]
+    ForeignCertificate { path: PathBuf },
     #[error("the certificate cannot be created: {0}")]
     Issue(#[from] rcgen::Error),
     #[error("a client's name may only contain letters, digits and . _ - @, because it is also the name of a file")]
