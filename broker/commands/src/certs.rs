@@ -121,8 +121,12 @@ fn renew(options: &CertsOptions, all: bool) -> Result<(), CertsError> {
     }
     let dir = CertificateDir::open(&options.dir)?;
     for certificate in due {
-        dir.renew(&certificate, options.validity)?;
-        println!("{} was renewed", certificate.path.display());
+        match dir.renew(&certificate, options.validity) {
+            Ok(()) => println!("{} was renewed", certificate.path.display()),
+            // A folder may also hold certificates from elsewhere. They must not keep the others from being renewed.
+            Err(foreign @ CertsError::ForeignCertificate { .. }) => eprintln!("{foreign}"),
+            Err(error) => return Err(error),
+        }
     }
     Ok(())
 }

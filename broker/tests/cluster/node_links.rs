@@ -181,31 +181,57 @@ async fn certificate_of_another_authority_is_not_loaded_and_health_names_a_rejec
     }
 }
 
-#[tokio::test]
-async fn hosts_are_added_to_a_certificate_without_changing_its_key_or_shortening_it() {
-    let [used, other] = [(); 2].map(|()| tempfile::tempdir().expect("failed to create temp dir"));
-    let certs = async |dir: &TempDir, line: &str| {
-        let folder = dir.path().display().to_string();
-        let arguments: Vec<_> = ["certs", "--folder", &folder].into_iter().chain(line.split(' ')).collect();
-        combined_output(&run_rollcall(&arguments, None).await)
-    };
-    let read = |name: &str| std::fs::read(used.path().join(name)).expect("failed to read file");
-    certs(&used, "listener a --lasts 3000d").await;
-    let key = read("listener.key");
-    let listed = certs(&used, "list").await;
-    let expiry = listed.split_whitespace().last().expect("nothing is listed");
-    assert!(certs(&used, "listener a b").await.contains("`--add` gives"));
-    assert!(certs(&used, "listener --add b a 10.0.0.4").await.contains("is now valid for a, b, 10.0.0.4"));
-    assert_eq!(read("listener.key"), key);
-    assert!(certs(&used, "list").await.contains(expiry));
-    certs(&used, "node a").await;
-    assert!(certs(&used, "node --add a b").await.contains("node-a.pem is now valid for a, b"));
+/// Runs `rollcall certs` with the words of `line` in `dir`, and returns what it prints.
+async fn certs_output(dir: &TempDir, line: &str) -> String {
+    let folder = dir.path().display().to_string();
+    let arguments: Vec<_> = ["certs", "--folder", &folder].into_iter().chain(line.split(' ')).collect();
+    combined_output(&run_rollcall(&arguments, None).await)
+}
 
-    certs(&other, "listener a").await;
-    std::fs::copy(other.path().join("listener.pem"), used.path().join("listener.pem")).expect("failed to copy");
-    let foreign = read("listener.pem");
-    assert!(certs(&used, "listener --add c").await.contains("was not issued by the authority in its folder"));
-    assert_eq!(read("listener.pem"), foreign);
+fn read_text(dir: &TempDir, name: &str) -> String {
+    std::fs::read_to_string(dir.path().join(name)).expect("failed to read file")
+}
+
+fn write_text(dir: &TempDir, name: &str, text: &str) {
+    std::fs::write(dir.path().join(name), text).expect("failed to write file");
+}
+
+#[tokio::test]
+async fn hosts_are_added_to_a_certificate_without_changing_its_key_chain_or_expiry() {
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    certs_output(&dir, "listener a --lasts 7d").await;
+    let (key, authority) = (read_text(&dir, "listener.key"), read_text(&dir, "ca.pem"));
+    write_text(&dir, "listener.pem", &[read_text(&dir, "listener.pem"), key.clone(), authority.clone()].concat());
+    let listed = certs_output(&dir, "list").await;
+    let expiry = listed.split_whitespace().last().expect("nothing is listed");
+
+    assert!(certs_output(&dir, "listener a b").await.contains("`--add` gives"));
+    assert!(certs_output(&dir, "listener --add b A 10.0.0.4").await.contains("is now valid for a, b, 10.0.0.4"));
+    assert_eq!(read_text(&dir, "listener.key"), key);
+    let chain = read_text(&dir, "listener.pem");
+    assert!(chain.ends_with(&authority) && !chain.contains("PRIVATE KEY"), "{chain}");
+    assert!(certs_output(&dir, "list").await.contains(expiry));
+    certs_output(&dir, "node a").await;
+    assert!(certs_output(&dir, "node --add a b").await.contains("node-a.pem is now valid for a, b"));
+    write_text(&dir, "node-a.key", &key);
+    assert!(certs_output(&dir, "node --add a c").await.contains("it is not the key of"));
+}
+
+#[tokio::test]
+async fn certificate_of_another_authority_keeps_its_issuer() {
+    let [used, other] = [(); 2].map(|()| tempfile::tempdir().expect("failed to create temp dir"));
+    certs_output(&used, "node a").await;
+    certs_output(&other, "listener a").await;
+    for name in ["listener.pem", "listener.key"] {
+        write_text(&used, name, &read_text(&other, name));
+    }
+
+    assert!(certs_output(&used, "listener --add b").await.contains("was not issued by an authority in"));
+    let renewed = certs_output(&used, "renew --all").await;
+    assert!(renewed.contains("listener.pem was not issued") && renewed.contains("node-a.pem was renewed"), "{renewed}");
+    write_text(&used, "ca.pem", &(read_text(&used, "ca.pem") + &read_text(&other, "ca.pem")));
+    assert!(certs_output(&used, "listener --add b").await.contains("is from another authority in ca.pem"));
+    assert_eq!(read_text(&used, "listener.pem"), read_text(&other, "listener.pem"));
 }
 
 #[tokio::test]

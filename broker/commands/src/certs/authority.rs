@@ -68,9 +68,14 @@ impl CertificateAuthority {
         (SystemTime::now() + validity).min(self.not_after)
     }
 
+    /// Returns whether `certificate` has this authority's key.
+    pub(super) fn is_same_as(&self, certificate: &CertificateFile) -> bool {
+        certificate.public_key == self.issuer.key().public_key_raw()
+    }
+
     /// Returns whether `other` is another authority that does not expire earlier.
     pub(super) fn is_superseded_by(&self, other: &CertificateFile) -> bool {
-        other.public_key != self.issuer.key().public_key_raw() && other.not_after >= self.not_after
+        !self.is_same_as(other) && other.not_after >= self.not_after
     }
 
     /// Generates a new key and a certificate for it.

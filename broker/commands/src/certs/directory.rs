@@ -12,7 +12,7 @@ use rustls::pki_types::UnixTime;
 
 use super::authority::{CertificateAuthority, PemPair, parse_private_key};
 use super::error::CertsError;
-use super::file::{CertificateFile, CertificateSubject, FileVisibility, write_atomically};
+use super::file::{CertificateFile, CertificateSubject, FileVisibility, read_intermediates, write_atomically};
 
 /// A directory of certificates and keys, whose CA has been loaded so that it can issue and renew them.
 pub struct CertificateDir {
@@ -64,8 +64,11 @@ impl CertificateDir {
         validity: Duration,
     ) -> Result<IssuedFiles, CertsError> {
         let issued = self.files_of(file_stem);
-        if let Some(path) = [&issued.cert, &issued.key].into_iter().find(|path| path.exists()) {
-            return Err(CertsError::AlreadyExists { path: path.clone() });
+        if issued.cert.exists() {
+            return Err(CertsError::AlreadyExists { path: issued.cert });
+        }
+        if issued.key.exists() {
+            return Err(CertsError::KeyWithoutCertificate { path: issued.key });
         }
         let PemPair { cert, key } = self.authority.issue_with_new_key(subject, validity)?;
         write_atomically(&issued.key, &key, FileVisibility::Service)?;
@@ -82,53 +85,55 @@ impl CertificateDir {
         }
     }
 
-    /// Renews `FILE_STEM.pem` with more hosts, and returns the new certificate. It expires no earlier than the old one.
+    /// Signs `FILE_STEM.pem` again with more hosts, and returns the new certificate. Its key, issuer and expiry stay the same, so
+    /// that whoever accepts the old certificate accepts the new one. Only an expired one becomes valid for `validity`.
     pub fn add_hosts(
         &self,
         file_stem: &str,
         hosts: &[String],
         validity: Duration,
     ) -> Result<CertificateFile, CertsError> {
-        let mut certificate = CertificateFile::read(&self.files_of(file_stem).cert)?;
-        // The clients of a certificate from another issuer would not trust its replacement.
-        if self.find_issuer(&certificate)?.is_none() {
-            return Err(CertsError::ForeignCertificate { path: certificate.path });
+        let files = self.files_of(file_stem);
+        let mut certificate = CertificateFile::read(&files.cert)?;
+        if !self.authority.is_same_as(&self.require_issuer(&certificate)?) {
+            return Err(CertsError::OtherAuthority { path: files.cert });
+        }
+        if read_key(&files.key)?.public_key_raw() != certificate.public_key {
+            let reason = format!("it is not the key of {}", files.cert.display());
+            return Err(CertsError::Unusable { path: files.key, reason });
         }
         for host in hosts {
-            if !certificate.subject.hosts.contains(host) {
+            if !certificate.subject.hosts.iter().any(|known| known.eq_ignore_ascii_case(host)) {
                 certificate.subject.hosts.push(host.clone());
             }
         }
-        let remaining = certificate.not_after.duration_since(SystemTime::now()).unwrap_or_default();
-        self.renew(&certificate, validity.max(remaining))?;
-        CertificateFile::read(&certificate.path)
+        self.renew(&certificate, certificate.not_after.duration_since(SystemTime::now()).unwrap_or(validity))?;
+        CertificateFile::read(&files.cert)
     }
 
     /// Replaces a certificate with a newly signed one. The key is reused, so the two files match whenever they are
     /// read.
     pub fn renew(&self, certificate: &CertificateFile, validity: Duration) -> Result<(), CertsError> {
-        self.check_not_superseded(certificate)?;
-        let key = read_key(&certificate.path.with_extension("key"))?;
-        write_atomically(
-            &certificate.path,
-            &self.authority.sign(&certificate.subject, &key, validity)?,
-            FileVisibility::Public,
-        )
-    }
-
-    /// Fails if a newer authority in `ca.pem` has issued the certificate. Renewing it would undo a replacement.
-    fn check_not_superseded(&self, certificate: &CertificateFile) -> Result<(), CertsError> {
-        if self.find_issuer(certificate)?.is_some_and(|issuer| self.authority.is_superseded_by(&issuer)) {
+        let issuer = self.require_issuer(certificate)?;
+        // Renewing it would undo the replacement of an authority.
+        if self.authority.is_superseded_by(&issuer) {
             return Err(CertsError::SupersededAuthority { path: certificate.path.clone() });
         }
-        Ok(())
+        let key = read_key(&certificate.path.with_extension("key"))?;
+        let mut text = self.authority.sign(&certificate.subject, &key, validity)?;
+        if self.authority.is_same_as(&issuer) {
+            text += &read_intermediates(&certificate.path)?;
+        }
+        write_atomically(&certificate.path, &text, FileVisibility::Public)
     }
 
-    /// Returns the authority in `ca.pem` that has issued the certificate.
-    fn find_issuer(&self, certificate: &CertificateFile) -> Result<Option<CertificateFile>, CertsError> {
+    /// Returns the authority in `ca.pem` that has issued the certificate. If there is none, the certificate's clients would not
+    /// trust a replacement from this directory.
+    fn require_issuer(&self, certificate: &CertificateFile) -> Result<CertificateFile, CertsError> {
         let bundle = self.path.join("ca.pem");
         let verifier = ChainVerifier::new(PemFile::read(&bundle)?.trusted_certificates()?);
         let issuer = verifier.verify_client(&certificate.der, &[], UnixTime::now()).authority;
-        issuer.map(|issuer| CertificateFile::from_der(&bundle, &issuer.to_vec().into())).transpose()
+        let issuer = issuer.ok_or_else(|| CertsError::ForeignCertificate { path: certificate.path.clone() })?;
+        CertificateFile::from_der(&bundle, &issuer.to_vec().into())
     }
 }

@@ -94,6 +94,15 @@ fn host_from_alt_name(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
+/// Returns the certificates after the first one in a PEM file, as PEM. A private key in the file is left out.
+pub fn read_intermediates(path: &Path) -> Result<String, CertsError> {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    const END: &str = "-----END CERTIFICATE-----";
+    let text = PemFile::read(path)?.normalized_text()?;
+    let contents = text.split(BEGIN).skip(2).filter_map(|block| block.split_once(END));
+    Ok(contents.flat_map(|(base64, _)| [BEGIN, base64, END, "\n"]).collect())
+}
+
 /// Reads every `*.pem` file in `dir` as a certificate, sorted by file name.
 pub fn read_certificates(dir: &Path) -> Result<Vec<CertificateFile>, CertsError> {
     let io_error = |source| CertsError::Io { path: dir.into(), source };
