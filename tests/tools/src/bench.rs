@@ -8,6 +8,7 @@
 
 pub mod contestants;
 pub mod disk;
+mod manual;
 pub mod measurement;
 pub mod report;
 pub mod workloads;
@@ -67,13 +68,25 @@ pub struct ComparisonArgs {
     /// Run only the workloads whose names contain one of these.
     #[arg(long, value_delimiter = ',')]
     work: Vec<String>,
-    /// Rewrite the part of this document between `<!-- measured -->` and `<!-- end -->`.
-    #[arg(long)]
+    /// Measure the brokers and workloads of the manual's page on performance, and rewrite its tables in this file.
+    #[arg(long, conflicts_with_all = ["only", "work"])]
     write: Option<PathBuf>,
 }
 
 impl ComparisonArgs {
+    fn contestants(&self) -> Vec<&'static Contestant> {
+        let selected = self.selection.contestants();
+        if self.write.is_none() {
+            return selected;
+        }
+        let named = |name: &&str| selected.iter().copied().find(|contestant| contestant.name == *name);
+        manual::BROKERS.iter().filter_map(named).collect()
+    }
+
     fn selects_workload(&self, workload: &Workload) -> bool {
+        if self.write.is_some() {
+            return manual::shows(workload.name);
+        }
         self.work.is_empty() || self.work.iter().any(|name| workload.name.contains(name.as_str()))
     }
 
@@ -112,7 +125,7 @@ impl ComparisonArgs {
 #[tokio::main(worker_threads = 2)]
 pub async fn run(arguments: ComparisonArgs) {
     raise_open_file_limit();
-    let contestants = arguments.selection.contestants();
+    let contestants = arguments.contestants();
     let names = contestants.iter().map(|contestant| contestant.name).collect();
     let mut report = ComparisonReport::new(names, disk::median_sync_time());
     let needs_scaled_down = contestants.iter().any(|contestant| contestant.needs_scaled_down_workloads());
@@ -124,10 +137,9 @@ pub async fn run(arguments: ComparisonArgs) {
             eprintln!("{}, {round} of {}", workload.name, arguments.selection.rounds);
             arguments.run_round(workload, &contestants, &mut report).await;
         }
-        // Write after each workload, so that a later failure does not lose the earlier results.
-        if let Some(document) = &arguments.write {
-            report.write(document);
-        }
     }
     println!("{report}");
+    if let Some(document) = &arguments.write {
+        manual::write(&report, document);
+    }
 }

@@ -16,6 +16,7 @@ mod reconnects;
 mod record;
 mod rule;
 mod shared_queue;
+mod sizing;
 mod upgrade;
 
 use std::process::ExitCode;
@@ -39,6 +40,8 @@ enum Tool {
     Rule(rule::RuleCostArgs),
     #[command(subcommand)]
     SharedQueue(shared_queue::SharedQueueCommand),
+    /// Checks the memory in the sizing guide against 15,000 devices.
+    Sizing,
     Upgrade(upgrade::UpgradeArgs),
 }
 
@@ -57,6 +60,7 @@ fn main() -> ExitCode {
         Tool::Record(arguments) => return record::run(arguments),
         Tool::Rule(arguments) => rule::run(arguments),
         Tool::SharedQueue(command) => shared_queue::run(command),
+        Tool::Sizing => return sizing::run(),
         Tool::Upgrade(arguments) => upgrade::run(arguments),
     }
     ExitCode::SUCCESS

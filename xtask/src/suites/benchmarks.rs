@@ -5,19 +5,20 @@ use super::forwarding::KafkaBroker;
 use crate::cargo::{BuildProfile, BuildTarget};
 use crate::context::{RunAs, StepContext};
 use crate::error::Result;
-use crate::install;
+use crate::install::{self, Requirement};
 use crate::step::{CpuLoad, Step, Suite, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "benchmarks",
     about: "The tests with deadlines, and one round of the load benchmark; needs an idle machine",
-    about_long: "the comparison with other brokers and all other measurements; rewrites docs/design/performance.md",
+    about_long: "the comparison with other brokers and all other measurements; rewrites the tables of the manual",
     steps,
 };
 
 const BROKER: BuildTarget = BuildTarget::Broker(BuildProfile::Release);
-/// The flag that makes a benchmark write its results into the documentation.
-const WRITE_DOCS_FLAG: &str = "--write=docs/design/performance.md";
+/// The flags that make a benchmark write its results into the manual.
+const WRITE_PERFORMANCE_FLAG: &str = "--write=docs/design/performance.md";
+const WRITE_FEATURE_COSTS_FLAG: &str = "--write=docs/design/feature-costs.md";
 /// Brokers from Debian: the name in the benchmark, and the package. FlashMQ takes part if `flashmq` is installed.
 const DEBIAN_BROKERS: [(&str, &str); 3] =
     [("mosquitto", "mosquitto"), ("NATS", "nats-server"), ("RabbitMQ", "rabbitmq-server")];
@@ -37,6 +38,9 @@ fn steps(form: SuiteForm) -> Vec<Step> {
     }
 
     let forwarding = Step::new("forwarding", CpuLoad::Full, forwarding_cost).installs(&KafkaBroker::requirements());
+    let manual =
+        Step::new("manual", CpuLoad::Full, write_performance_page).installs(&[Requirement::Debian(&["mosquitto"])]);
+    steps.push(manual.builds(&[BROKER, BuildTarget::Tools(BuildProfile::Release)]));
     steps.push(
         Step::new("brokers", CpuLoad::Full, compare_brokers)
             .builds(&[BROKER, BuildTarget::Tools(BuildProfile::Release)]),
@@ -62,7 +66,11 @@ fn compare_brokers(context: &StepContext<'_>) -> Result {
     let takes_part = |broker: &str| is_selected(broker, &context.options.step_arguments);
     let packages = DEBIAN_BROKERS.into_iter().filter(|(broker, _)| takes_part(broker)).map(|(_, package)| package);
     install::install_debian_packages(&context.workspace.root, context.log, &packages.collect::<Vec<_>>())?;
-    context.run_main(context.tool("bench", BuildProfile::Release)?.arg(WRITE_DOCS_FLAG))
+    context.run_main(&mut context.tool("bench", BuildProfile::Release)?)
+}
+
+fn write_performance_page(context: &StepContext<'_>) -> Result {
+    context.run_main(context.tool("bench", BuildProfile::Release)?.arg(WRITE_PERFORMANCE_FLAG))
 }
 
 /// Returns whether the benchmark's `--only` option, a list of name prefixes, is absent or selects `broker`.
@@ -77,7 +85,7 @@ fn is_selected(broker: &str, arguments: &[String]) -> bool {
 fn forwarding_cost(context: &StepContext<'_>) -> Result {
     let kafka = KafkaBroker::start(context)?;
     let mut tool = context.tool("forwarding", BuildProfile::Release)?;
-    context.run_main(tool.envs(kafka.environment()).arg(WRITE_DOCS_FLAG))
+    context.run_main(tool.envs(kafka.environment()).arg(WRITE_FEATURE_COSTS_FLAG))
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ const ALL_WORKLOADS: &[&str] = &[""];
 /// The workload with persistent subscribers that NATS and RabbitMQ can run on two cores.
 const FEW_PERSISTENT: &str = "100 pairs, persistent";
 
-/// The columns of the table, in order. The first is the baseline for the others.
+/// The columns of the table, in order.
 pub const CONTESTANTS: [Contestant; 11] = [
     contestant("mosquitto", BrokerProduct::Mosquitto, 1, ALL_WORKLOADS),
     contestant("FlashMQ", BrokerProduct::Flashmq, 1, ALL_WORKLOADS),

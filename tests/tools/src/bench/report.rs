@@ -1,13 +1,14 @@
-//! Formats the comparison as a Markdown table of medians, with their ratios to the first broker.
+//! Formats the comparison as a Markdown table of medians, with their ratios to Mosquitto.
 
 use std::fmt;
-use std::path::Path;
 use std::time::Duration;
 
-use rollcall_testkit::doc_section;
 use rollcall_testkit::statistics::median;
 
 use super::workloads::{Workload, WorkloadMetric};
+
+/// The ratios refer to this broker, or to the first one if it does not take part.
+const REFERENCE_BROKER: &str = "mosquitto";
 
 /// All results so far. `Display` renders them as Markdown.
 pub struct ComparisonReport {
@@ -60,36 +61,48 @@ impl ComparisonReport {
         }
     }
 
-    /// Writes the table into the `measured` section of `document`.
-    pub fn write(&self, document: &Path) {
-        doc_section::rewrite(document, "measured", &self.to_string());
+    /// Renders the rows of these workloads, each given by its name and its label.
+    pub fn table(&self, workloads: &[(&str, &str)]) -> String {
+        let mut table =
+            format!("| | | {} |\n|---|---|{}\n", self.brokers.join(" | "), "--:|".repeat(self.brokers.len()));
+        for (name, label) in workloads {
+            for (index, row) in self.rows.iter().filter(|row| row.workload == *name).enumerate() {
+                let label = if index == 0 { label } else { "" };
+                let cells: String = self.brokers.iter().map(|broker| self.cell(row, broker) + " |").collect();
+                table += &format!("| {label} | {} |{cells}\n", row.metric.unit());
+            }
+        }
+        table
+    }
+
+    fn cell(&self, row: &ComparisonRow, broker: &str) -> String {
+        let reference = if self.brokers.contains(&REFERENCE_BROKER) { REFERENCE_BROKER } else { self.brokers[0] };
+        match (row.median(broker), row.median(reference).filter(|value| broker != reference && *value > 0.0)) {
+            (None, _) => String::new(),
+            (Some(value), None) => format!(" {}", format_value(value)),
+            (Some(value), Some(other)) => format!(" {} ({}×)", format_value(value), format_ratio(value / other)),
+        }
+    }
+
+    /// Renders the speed of the disk, and the runs that went wrong.
+    pub fn footnotes(&self) -> String {
+        let disk = format!("The machine's own disk takes {:.2} ms for a sync.\n", self.sync_time.as_secs_f64() * 1e3);
+        self.notes.iter().fold(disk, |text, note| format!("{text}\n{note}\n"))
     }
 }
 
 impl fmt::Display for ComparisonReport {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(out, "| | | {} |", self.brokers.join(" | "))?;
-        writeln!(out, "|---|---|{}", "--:|".repeat(self.brokers.len()))?;
-        let mut workload = "";
-        for row in &self.rows {
-            let name = if row.workload == workload { "" } else { row.workload };
-            workload = row.workload;
-            write!(out, "| {name} | {} |", row.metric.unit())?;
-            let baseline = self.brokers.first().and_then(|first| row.median(first));
-            for (index, broker) in self.brokers.iter().enumerate() {
-                match (row.median(broker), baseline.filter(|value| index > 0 && *value > 0.0)) {
-                    (None, _) => write!(out, " |")?,
-                    (Some(value), None) => write!(out, " {} |", format_value(value))?,
-                    (Some(value), Some(first)) => write!(out, " {} ({:.2}×) |", format_value(value), value / first)?,
-                }
-            }
-            writeln!(out)?;
-        }
-        for note in &self.notes {
-            writeln!(out, "\n{note}")?;
-        }
-        writeln!(out, "\nThis machine's disk takes {:.2} ms for a sync.", self.sync_time.as_secs_f64() * 1e3)
+        let mut workloads: Vec<_> = self.rows.iter().map(|row| (row.workload, row.workload)).collect();
+        workloads.dedup();
+        write!(out, "{}\n{}", self.table(&workloads), self.footnotes())
     }
+}
+
+/// Formats a ratio with two significant digits, or as a whole number.
+fn format_ratio(ratio: f64) -> String {
+    let decimals = (1.0 - ratio.log10().floor()).clamp(0.0, 4.0) as usize;
+    format!("{ratio:.decimals$}")
 }
 
 /// Formats a value with at least three significant digits, and with thousands separators.

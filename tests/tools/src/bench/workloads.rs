@@ -32,8 +32,8 @@ const RATE: WorkloadMetric = Reported("per_second", "a second");
 pub const RECEIVE_RATE: WorkloadMetric = Reported("received_per_second", "a second");
 const QUEUE_RATE: WorkloadMetric = Reported("queued_per_second", "queued a second");
 
-const FLEET_METRICS: &[WorkloadMetric] = &[Cpu, P50, P99];
-const STORED_METRICS: &[WorkloadMetric] = &[Cpu, P50, P99, Reported("puback_p50_ms", "PUBACK p50, ms")];
+const FLEET_METRICS: &[WorkloadMetric] = &[P50, P99, Cpu];
+const STORED_METRICS: &[WorkloadMetric] = &[P50, P99, Reported("puback_p50_ms", "PUBACK p50, ms"), Cpu];
 const SUITE_METRICS: &[WorkloadMetric] = &[Cpu, RECEIVE_RATE, P50, P99];
 const FLOOD_METRICS: &[WorkloadMetric] = &[Cpu, RECEIVE_RATE];
 
@@ -127,14 +127,14 @@ const CONNECTS: &[Workload] = &[
     tcp_workload(
         "10,000 clients connect",
         "connect --clients 10000 --concurrency 1000 --stay 1h",
-        &[Cpu, RATE, Memory, Idle],
+        &[RATE, P99, Cpu, Memory, Idle],
     ),
     Workload {
         uses_tls: true,
         ..tcp_workload(
             "10,000 clients connect by TLS",
             "connect --clients 10000 --concurrency 100 --stay 1h",
-            &[Cpu, RATE, Memory],
+            &[RATE, P99, Cpu, Memory],
         )
     },
     tcp_workload(
@@ -172,7 +172,7 @@ const OFFLINE_QUEUES: &[Workload] = &[
     tcp_workload(
         "100,000 messages for 20 absent sessions, QoS 1",
         "queue --sessions 20 --messages 5000 --inflight 100",
-        &[QUEUE_RATE, Reported("taken_per_second", "taken a second"), Cpu],
+        &[QUEUE_RATE, Reported("taken_per_second", "delivered a second"), Cpu],
     ),
     tcp_workload(
         "50,000 messages for one absent session, QoS 1",
@@ -199,7 +199,7 @@ impl WorkloadMetric {
         match self {
             Cpu => "CPU µs each",
             Memory => "bytes each",
-            Idle => "silent: % of a core",
+            Idle => "idle afterwards, % of a core",
             Reported(_, unit) => unit,
         }
     }
