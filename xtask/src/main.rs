@@ -18,6 +18,7 @@ mod suites;
 mod tiers;
 mod workspace;
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use crate::cli::XtaskOptions;
@@ -44,7 +45,7 @@ fn run() -> Result<(), Error> {
     let workspace = Workspace::locate()?;
     let is_ci = options.selectors.iter().any(|selector| selector == suites::CI_SELECTOR);
     let scope = if options.all || !is_ci {
-        CiScope::Everything { reason: "as requested".to_owned() }
+        CiScope::Everything { reason: "as requested".to_owned(), except: BTreeSet::new() }
     } else {
         TierTable::load()?.scope(&workspace.root, options.base.as_deref())
     };

@@ -149,7 +149,7 @@ fn print_log_excerpt(workspace: &Workspace, job: &str) {
 /// Prints how a CI run has chosen its steps. It goes to standard error, so that the output of `--list` has only steps.
 pub fn print_scope(scope: &CiScope) {
     match scope {
-        CiScope::Everything { reason } => eprintln!("\nSelected every suite: {reason}."),
+        CiScope::Everything { reason, .. } => eprintln!("\nSelected every suite: {reason}."),
         CiScope::Changes { base, file_count, .. } => {
             eprintln!("\nSelected by .ci/tiers.toml. Files changed since {base}: {file_count}.");
         }
@@ -159,7 +159,7 @@ pub fn print_scope(scope: &CiScope) {
 /// Prints the steps that were left out.
 pub fn print_skipped(skipped: &[String]) {
     if !skipped.is_empty() {
-        eprintln!("Skipped, because their files have not changed: {}", skipped.join(", "));
+        eprintln!("Skipped by .ci/tiers.toml, and run with --all: {}", skipped.join(", "));
     }
 }
 

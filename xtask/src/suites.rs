@@ -74,7 +74,7 @@ impl SelectedStep {
 
     fn is_in_scope(&self, scope: &CiScope) -> bool {
         match scope {
-            CiScope::Everything { .. } => true,
+            CiScope::Everything { except, .. } => !except.contains(&self.name),
             CiScope::Changes { selectors, .. } => selectors.iter().any(|selector| self.matches(selector)),
         }
     }
@@ -85,7 +85,7 @@ impl SelectedStep {
 pub struct StepSelection {
     /// In starting order.
     pub steps: Vec<SelectedStep>,
-    /// The names of the steps that are left out because their files have not changed.
+    /// The names of the steps that the scope leaves out.
     pub skipped: Vec<String>,
 }
 
@@ -137,7 +137,7 @@ mod tests {
 
     fn selected_names(line: &str) -> Result<Vec<String>, UsageError> {
         let options = XtaskOptions::parse_from(["xtask"].into_iter().chain(line.split_whitespace()));
-        let scope = CiScope::Everything { reason: String::new() };
+        let scope = CiScope::Everything { reason: String::new(), except: BTreeSet::new() };
         Ok(select(&options, &scope)?.steps.into_iter().map(|step| step.name).collect())
     }
 
@@ -158,6 +158,13 @@ mod tests {
         assert_eq!(Vec::from_iter(selection.steps.iter().map(|step| &step.name)), ["docs/book", "chaos/run"]);
         let ci_steps = all_steps(SuiteForm::Short).into_iter().filter(|step| !step.is_outside_ci);
         assert_eq!(selection.skipped.len() + 2, ci_steps.count());
+    }
+
+    #[test]
+    fn run_of_all_suites_skips_only_its_exceptions() {
+        let options = XtaskOptions::parse_from(["xtask", "ci"]);
+        let scope = CiScope::Everything { reason: String::new(), except: ["helm/chart".to_owned()].into() };
+        assert_eq!(select(&options, &scope).unwrap().skipped, ["helm/chart"]);
     }
 
     #[test]

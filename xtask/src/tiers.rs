@@ -12,13 +12,15 @@ const TABLE: &str = include_str!("../../.ci/tiers.toml");
 #[derive(Debug)]
 pub struct TierTable {
     always: Vec<String>,
+    /// The steps that a run of all suites leaves out.
+    slow: BTreeSet<String>,
     by_path_prefix: BTreeMap<String, Vec<String>>,
 }
 
 /// Which steps a CI run includes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum CiScope {
-    Everything { reason: String },
+    Everything { reason: String, except: BTreeSet<String> },
     Changes { base: String, file_count: usize, selectors: BTreeSet<String> },
 }
 
@@ -28,6 +30,7 @@ impl TierTable {
         let field = |name: &str| table.get(name).cloned().unwrap_or(toml::Value::Boolean(false));
         Ok(Self {
             always: field("always").try_into().map_err(Error::TierTable)?,
+            slow: field("slow").try_into().map_err(Error::TierTable)?,
             by_path_prefix: field("paths").try_into().map_err(Error::TierTable)?,
         })
     }
@@ -37,22 +40,24 @@ impl TierTable {
         let base = base.unwrap_or("@{upstream}");
         match changed_files(root, base) {
             Ok((commit, files)) => self.scope_of_files(commit, &files),
-            Err(_) => CiScope::Everything { reason: format!("the base commit {base} is not known") },
+            Err(_) => self.all_suites(format!("the base commit {base} is not known")),
         }
+    }
+
+    fn all_suites(&self, reason: String) -> CiScope {
+        CiScope::Everything { reason, except: self.slow.clone() }
     }
 
     fn scope_of_files(&self, base: String, files: &BTreeSet<String>) -> CiScope {
         // A fresh clone equals its upstream, so the change that is to be tested lies before that.
         if files.is_empty() {
-            return CiScope::Everything {
-                reason: format!("nothing differs from {base}, so the base commit is not known"),
-            };
+            return self.all_suites(format!("nothing differs from {base}, so the base commit is not known"));
         }
         let mut selectors: BTreeSet<_> = self.always.iter().cloned().collect();
         for file in files {
             let rows: Vec<_> = self.by_path_prefix.iter().filter(|(prefix, _)| file.starts_with(*prefix)).collect();
             if rows.is_empty() {
-                return CiScope::Everything { reason: format!("{file} is not in .ci/tiers.toml") };
+                return self.all_suites(format!("{file} is not in .ci/tiers.toml"));
             }
             selectors.extend(rows.into_iter().flat_map(|(_, covering)| covering).cloned());
         }
@@ -131,6 +136,9 @@ mod tests {
         let steps = suites::all_steps(SuiteForm::Short);
         for selector in &selectors {
             assert!(steps.iter().any(|step| step.matches(selector)), "{selector}");
+        }
+        for name in &table.slow {
+            assert!(steps.iter().any(|step| step.name == *name), "{name}");
         }
         for step in steps.iter().filter(|step| !step.is_outside_ci) {
             assert!(selectors.iter().any(|selector| step.matches(selector)), "{}", step.name);

@@ -9,15 +9,18 @@ use crate::step::{CpuLoad, Step, Suite, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "chaos",
-    about: "32 simulated clusters, and short runs of faults against real nodes",
+    about: "Simulated clusters (6 seeds, or 32 with --all), and short runs of faults against real nodes",
     about_long: "10,000 simulated clusters, and the runs of docs/design/chaos.md with their speed limits",
     steps,
 };
 
 /// `cargo test` runs the seeds below this one.
 const FIRST_SEED: &str = "2";
-/// A seed of procedures costs about twice as much as another one, and `cargo test` has scripts for the subtle procedures.
-const SHORT_PROCEDURE_SEEDS: &str = "6";
+/// How many seeds the short form runs: of most kinds, and of procedures and delayed messages. A seed of procedures costs about
+/// twice as much as another one, and `cargo test` has scripts for the subtle procedures.
+const SHORT_SEEDS: (&str, &str) = ("6", "0");
+/// The same with `--all`. These seeds aim a fault at every step of a split, and take a fifth of the whole run.
+const THOROUGH_SEEDS: (&str, &str) = ("32", "6");
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = match form {
@@ -91,9 +94,10 @@ fn simulation(form: SuiteForm) -> Step {
             }
         };
         if std::env::var_os("ROLLCALL_SEEDS").is_none() {
-            test.env("ROLLCALL_SEEDS", form.pick("32", "10000"));
+            let (seeds, procedure_seeds) = if context.options.all { THOROUGH_SEEDS } else { SHORT_SEEDS };
+            test.env("ROLLCALL_SEEDS", form.pick(seeds, "10000"));
             if form == SuiteForm::Short {
-                test.env("ROLLCALL_MAX_PROCEDURE_SEEDS", SHORT_PROCEDURE_SEEDS);
+                test.env("ROLLCALL_MAX_PROCEDURE_SEEDS", procedure_seeds);
             }
         }
         if std::env::var_os("ROLLCALL_FIRST_SEED").is_none() {
