@@ -1,5 +1,5 @@
-# docker build -f packaging/Dockerfile --build-arg COMMIT=$(git rev-parse --short HEAD) -t rollcall:0.3.0 .
-# docker run --read-only -v rollcall:/var/lib/rollcall -p 1883:1883 -p 8080:8080 -e ROLLCALL__HTTP__TOKEN=… rollcall:0.3.0
+# docker build -f packaging/Dockerfile --build-arg COMMIT=$(git rev-parse --short HEAD) -t rollcall:0.4.0 .
+# docker run --read-only -v rollcall:/var/lib/rollcall -p 1883:1883 -p 8080:8080 -e ROLLCALL__HTTP__TOKEN=… rollcall:0.4.0
 #
 # For the machine's own architecture. `packaging/release` makes one image for amd64 and arm64; packaging/image gives it the last stage.
 

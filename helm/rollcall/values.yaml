@@ -8,7 +8,7 @@ initialMembers: 3
 image:
   # The image repository, without the tag.
   repository: rollcall
-  # The image tag, which may end in a digest: `0.3.0@sha256:…`. Empty: the chart's version.
+  # The image tag, which may end in a digest: `0.4.0@sha256:…`. Empty: the chart's version.
   tag: ""
   # The digest, such as `sha256:…`. With it, the tag only names the version in labels.
   digest: ""

@@ -1,5 +1,5 @@
 # AKS: encrypted backups go to Blob Storage, with a workload identity. Renovate pins the image, and the zone is given.
-image: { tag: "0.3.0@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef" }
+image: { tag: "0.4.0@sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef" }
 extraEnv: [{ name: ROLLCALL__NODE__ZONE, value: westeurope-1 }]
 backup:
   enabled: true
