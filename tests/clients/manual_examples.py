@@ -9,8 +9,8 @@ The languages name the kinds of blocks to run:
   sh       A script that must succeed.
   http     A request that the server on port 9000 must get.
 
-A block that begins with `# Needs` depends on something outside, and is skipped. But those of the operations guide that need
-the cluster of the production tutorial run after that tutorial.
+A block that begins with `# Needs` depends on something outside, and is skipped. But those of the operations guide
+that need the cluster of the production tutorial run after that tutorial.
 The examples run against `rollcall dev`, unless the first block starts a broker itself or copies the files for one.
 """
 
