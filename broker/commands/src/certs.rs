@@ -52,7 +52,7 @@ enum CertsCommand {
         /// The names and addresses that clients connect to
         #[arg(required = true, value_parser = parse_host)]
         hosts: Vec<String>,
-        /// Add these hosts to the existing certificate. Its key stays the same, and nodes load it automatically
+        /// Add these hosts to the existing certificate. Its key and expiry date stay the same, and nodes load it automatically
         #[arg(long)]
         add: bool,
     },
@@ -120,15 +120,20 @@ fn renew(options: &CertsOptions, all: bool) -> Result<(), CertsError> {
         return Ok(());
     }
     let dir = CertificateDir::open(&options.dir)?;
+    let mut failed_count = 0;
+    // One certificate that cannot be renewed must not let the others expire.
     for certificate in due {
         match dir.renew(&certificate, options.validity) {
             Ok(()) => println!("{} was renewed", certificate.path.display()),
-            // A folder may also hold certificates from elsewhere. They must not keep the others from being renewed.
-            Err(foreign @ CertsError::ForeignCertificate { .. }) => eprintln!("{foreign}"),
-            Err(error) => return Err(error),
+            Err(error) => {
+                eprintln!("{error}");
+                // A folder may also hold certificates from elsewhere. Those need attention only when they expire.
+                let is_foreign = matches!(error, CertsError::ForeignCertificate { .. });
+                failed_count += usize::from(!is_foreign || certificate.not_after < renew_before);
+            }
         }
     }
-    Ok(())
+    if failed_count == 0 { Ok(()) } else { Err(CertsError::NotRenewed { count: failed_count }) }
 }
 
 fn list(options: &CertsOptions) -> Result<(), CertsError> {

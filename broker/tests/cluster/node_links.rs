@@ -209,7 +209,9 @@ async fn hosts_are_added_to_a_certificate_without_changing_its_key_chain_or_expi
     assert!(certs_output(&dir, "listener --add b A 10.0.0.4").await.contains("is now valid for a, b, 10.0.0.4"));
     assert_eq!(read_text(&dir, "listener.key"), key);
     let chain = read_text(&dir, "listener.pem");
-    assert!(chain.ends_with(&authority) && !chain.contains("PRIVATE KEY"), "{chain}");
+    assert!(chain.ends_with(&(authority + &key)), "{chain}");
+    let permissions = std::fs::metadata(dir.path().join("listener.pem")).expect("the file is missing").permissions();
+    assert_eq!(std::os::unix::fs::PermissionsExt::mode(&permissions) & 0o007, 0, "everyone can read the key");
     assert!(certs_output(&dir, "list").await.contains(expiry));
     certs_output(&dir, "node a").await;
     assert!(certs_output(&dir, "node --add a b").await.contains("node-a.pem is now valid for a, b"));
@@ -232,6 +234,17 @@ async fn certificate_of_another_authority_keeps_its_issuer() {
     write_text(&used, "ca.pem", &(read_text(&used, "ca.pem") + &read_text(&other, "ca.pem")));
     assert!(certs_output(&used, "listener --add b").await.contains("is from another authority in ca.pem"));
     assert_eq!(read_text(&used, "listener.pem"), read_text(&other, "listener.pem"));
+}
+
+#[tokio::test]
+async fn renewal_continues_after_a_certificate_that_it_cannot_renew_and_then_fails() {
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    for line in ["node a", "node b"] {
+        certs_output(&dir, line).await;
+    }
+    std::fs::remove_file(dir.path().join("node-a.key")).expect("failed to remove the key");
+    let output = certs_output(&dir, "renew --all").await;
+    assert!(output.contains("node-b.pem was renewed") && output.contains("could not be renewed: 1"), "{output}");
 }
 
 #[tokio::test]

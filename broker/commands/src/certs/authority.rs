@@ -28,6 +28,8 @@ pub struct PemPair {
 /// A CA certificate with its private key, ready to sign certificates.
 pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
+    /// When the CA certificate became valid.
+    not_before: SystemTime,
     /// When the CA certificate expires.
     not_after: SystemTime,
 }
@@ -59,6 +61,7 @@ impl CertificateAuthority {
             |error: rcgen::Error| CertsError::Unusable { path: certificate.path.clone(), reason: error.to_string() };
         Ok(CertificateAuthority {
             issuer: Issuer::from_ca_cert_der(&certificate.der, key).map_err(unusable)?,
+            not_before: certificate.not_before,
             not_after: certificate.not_after,
         })
     }
@@ -68,14 +71,18 @@ impl CertificateAuthority {
         (SystemTime::now() + validity).min(self.not_after)
     }
 
+    pub(super) fn has_expired(&self) -> bool {
+        self.not_after < SystemTime::now()
+    }
+
     /// Returns whether `certificate` has this authority's key.
     pub(super) fn is_same_as(&self, certificate: &CertificateFile) -> bool {
         certificate.public_key == self.issuer.key().public_key_raw()
     }
 
-    /// Returns whether `other` is another authority that does not expire earlier.
+    /// Returns whether `other` is another authority that was not created earlier.
     pub(super) fn is_superseded_by(&self, other: &CertificateFile) -> bool {
-        !self.is_same_as(other) && other.not_after >= self.not_after
+        !self.is_same_as(other) && other.not_before >= self.not_before
     }
 
     /// Generates a new key and a certificate for it.

@@ -12,7 +12,7 @@ use rustls::pki_types::UnixTime;
 
 use super::authority::{CertificateAuthority, PemPair, parse_private_key};
 use super::error::CertsError;
-use super::file::{CertificateFile, CertificateSubject, FileVisibility, read_intermediates, write_atomically};
+use super::file::{CertificateFile, CertificateSubject, FileVisibility, replace_certificate, write_atomically};
 
 /// A directory of certificates and keys, whose CA has been loaded so that it can issue and renew them.
 pub struct CertificateDir {
@@ -119,12 +119,16 @@ impl CertificateDir {
         if self.authority.is_superseded_by(&issuer) {
             return Err(CertsError::SupersededAuthority { path: certificate.path.clone() });
         }
-        let key = read_key(&certificate.path.with_extension("key"))?;
-        let mut text = self.authority.sign(&certificate.subject, &key, validity)?;
-        if self.authority.is_same_as(&issuer) {
-            text += &read_intermediates(&certificate.path)?;
+        // Policies and clients may depend on those names.
+        if certificate.has_other_names {
+            return Err(CertsError::OtherNames { path: certificate.path.clone() });
         }
-        write_atomically(&certificate.path, &text, FileVisibility::Public)
+        if self.authority.has_expired() {
+            return Err(CertsError::Unusable { path: self.path.join("ca.pem"), reason: "it has expired".into() });
+        }
+        let key = read_key(&certificate.path.with_extension("key"))?;
+        let renewed = self.authority.sign(&certificate.subject, &key, validity)?;
+        replace_certificate(&certificate.path, &renewed, self.authority.is_same_as(&issuer))
     }
 
     /// Returns the authority in `ca.pem` that has issued the certificate. If there is none, the certificate's clients would not

@@ -22,12 +22,16 @@ pub enum CertsError {
     ForeignAuthorityKey { path: PathBuf },
     #[error("{path} is from a newer authority in ca.pem than ca.key: renew it with the key of that one", path = .path.display())]
     SupersededAuthority { path: PathBuf },
-    #[error("{path} was not issued by an authority in the ca.pem of its folder, so it stays as it is: ask its issuer for a new certificate", path = .path.display())]
+    #[error("{path} was not issued by an authority in the ca.pem of its folder, so it stays as it is: ask its issuer for a new one, or append its issuer's certificate to ca.pem to let `rollcall certs renew --all` move it to the folder's authority", path = .path.display())]
     ForeignCertificate { path: PathBuf },
-    #[error("{path} is from another authority in ca.pem than ca.key, so its clients may not trust a replacement: use the key of its own authority, or finish replacing the authority first", path = .path.display())]
+    #[error("{path} is from another authority in ca.pem than ca.key, so its clients may not trust a replacement: once they trust the authority of ca.key, run `rollcall certs renew --all` first", path = .path.display())]
     OtherAuthority { path: PathBuf },
     #[error("{path} exists without its certificate: put the certificate back, or move the key away if no node uses it", path = .path.display())]
     KeyWithoutCertificate { path: PathBuf },
+    #[error("{path} has names that a replacement would lack, such as an organization or a URI: renew it with the tool that issued it", path = .path.display())]
+    OtherNames { path: PathBuf },
+    #[error("certificates that could not be renewed: {count}")]
+    NotRenewed { count: usize },
     #[error("the certificate cannot be created: {0}")]
     Issue(#[from] rcgen::Error),
     #[error("a client's name may only contain letters, digits and . _ - @, because it is also the name of a file")]

@@ -47,6 +47,10 @@ pub struct CertificateFile {
     pub der: CertificateDer<'static>,
     pub(super) public_key: Vec<u8>,
     pub subject: CertificateSubject,
+    /// Whether it has names that `subject` lacks, such as an organization or a URI.
+    pub(super) has_other_names: bool,
+    /// When the certificate became valid.
+    pub(super) not_before: SystemTime,
     /// When the certificate expires.
     pub not_after: SystemTime,
     /// Whether this is a CA certificate.
@@ -70,7 +74,10 @@ impl CertificateFile {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|error| unusable(error.to_string()))?;
         let name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default();
         let names = parsed.subject_alternative_name().map_err(|error| unusable(error.to_string()))?;
-        let hosts = names.iter().flat_map(|names| &names.value.general_names).filter_map(host_from_alt_name).collect();
+        let alt_names: Vec<_> = names.iter().flat_map(|names| &names.value.general_names).collect();
+        let hosts: Vec<_> = alt_names.iter().copied().filter_map(host_from_alt_name).collect();
+        let has_other_names =
+            hosts.len() < alt_names.len() || parsed.subject().iter_attributes().count() > usize::from(!name.is_empty());
         let usage = parsed.extended_key_usage().map_err(|error| unusable(error.to_string()))?;
         let server = usage.as_ref().filter(|usage| usage.value.server_auth).map(|_| KeyPurpose::Server);
         let client = usage.as_ref().filter(|usage| usage.value.client_auth).map(|_| KeyPurpose::Client);
@@ -80,6 +87,8 @@ impl CertificateFile {
             der: der.clone(),
             public_key: parsed.public_key().subject_public_key.data.to_vec(),
             subject: CertificateSubject { name: name.to_owned(), hosts, purposes },
+            has_other_names,
+            not_before: parsed.validity().not_before.to_datetime().into(),
             not_after: parsed.validity().not_after.to_datetime().into(),
             is_ca: parsed.is_ca(),
         })
@@ -94,13 +103,18 @@ fn host_from_alt_name(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-/// Returns the certificates after the first one in a PEM file, as PEM. A private key in the file is left out.
-pub fn read_intermediates(path: &Path) -> Result<String, CertsError> {
-    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-    const END: &str = "-----END CERTIFICATE-----";
-    let text = PemFile::read(path)?.normalized_text()?;
-    let contents = text.split(BEGIN).skip(2).filter_map(|block| block.split_once(END));
-    Ok(contents.flat_map(|(base64, _)| [BEGIN, base64, END, "\n"]).collect())
+/// Replaces the first certificate in a PEM file with `certificate`. A private key in the file stays, and so do the further
+/// certificates if `keeps_chain` is set.
+pub fn replace_certificate(path: &Path, certificate: &str, keeps_chain: bool) -> Result<(), CertsError> {
+    const BEGIN: &str = "-----BEGIN ";
+    // A file that is not text has a single certificate in DER.
+    let old_text = PemFile::read(path)?.normalized_text().unwrap_or_default();
+    let blocks = old_text.split(BEGIN).skip(1).map(str::trim_end);
+    let (certificates, keys): (Vec<_>, Vec<_>) = blocks.partition(|block| block.starts_with("CERTIFICATE-"));
+    let chain = certificates.iter().skip(1).filter(|_| keeps_chain);
+    let rest: String = chain.chain(&keys).flat_map(|block| [BEGIN, *block, "\n"]).collect();
+    let visibility = if keys.is_empty() { FileVisibility::Public } else { FileVisibility::Service };
+    write_atomically(path, &[certificate, rest.as_str()].concat(), visibility)
 }
 
 /// Reads every `*.pem` file in `dir` as a certificate, sorted by file name.
