@@ -52,7 +52,7 @@ enum CertsCommand {
         /// The names and addresses that clients connect to
         #[arg(required = true, value_parser = parse_host)]
         hosts: Vec<String>,
-        /// Add these hosts to the existing certificate. Its key and expiry date stay the same, and nodes load it automatically
+        /// Add these hosts to the existing certificate. Its key stays the same, and so does its expiry date unless that has passed. Nodes load it automatically
         #[arg(long)]
         add: bool,
     },
@@ -111,35 +111,39 @@ fn add_hosts(options: &CertsOptions, file_stem: &str, hosts: &[String]) -> Resul
 
 fn renew(options: &CertsOptions, all: bool) -> Result<(), CertsError> {
     let renew_before = SystemTime::now() + RENEWAL_WINDOW;
-    let due: Vec<CertificateFile> = file::read_certificates(&options.dir)?
-        .into_iter()
-        .filter(|certificate| !certificate.is_ca && (all || certificate.not_after < renew_before))
-        .collect();
-    if due.is_empty() {
-        println!("no certificate expires within 30 days");
-        return Ok(());
-    }
-    let dir = CertificateDir::open(&options.dir)?;
+    let mut due_count = 0;
     let mut failed_count = 0;
-    // One certificate that cannot be renewed must not let the others expire.
-    for certificate in due {
-        match dir.renew(&certificate, options.validity) {
-            Ok(()) => println!("{} was renewed", certificate.path.display()),
+    // One file that cannot be renewed must not let the others expire.
+    for path in file::pem_paths(&options.dir)? {
+        let certificate = CertificateFile::read(&path);
+        let is_expiring = certificate.as_ref().is_ok_and(|certificate| certificate.not_after < renew_before);
+        if certificate.as_ref().is_ok_and(|certificate| certificate.is_ca || !(all || is_expiring)) {
+            continue;
+        }
+        due_count += 1;
+        match certificate
+            .and_then(|certificate| CertificateDir::open(&options.dir)?.renew(&certificate, options.validity))
+        {
+            Ok(()) => println!("{} was renewed", path.display()),
             Err(error) => {
                 eprintln!("{error}");
                 // A folder may also hold certificates from elsewhere. Those need attention only when they expire.
                 let is_foreign = matches!(error, CertsError::ForeignCertificate { .. });
-                failed_count += usize::from(!is_foreign || certificate.not_after < renew_before);
+                failed_count += usize::from(!is_foreign || is_expiring);
             }
         }
+    }
+    if due_count == 0 {
+        println!("no certificate expires within 30 days");
     }
     if failed_count == 0 { Ok(()) } else { Err(CertsError::NotRenewed { count: failed_count }) }
 }
 
 fn list(options: &CertsOptions) -> Result<(), CertsError> {
     let mut table = TextTable::new(&["file", "name", "hosts", "ends"]);
-    for certificate in file::read_certificates(&options.dir)? {
-        let file = certificate.path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    for path in file::pem_paths(&options.dir)? {
+        let certificate = CertificateFile::read(&path)?;
+        let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         table.push_row(vec![
             file,
             certificate.subject.name,

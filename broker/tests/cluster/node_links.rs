@@ -1,5 +1,8 @@
 //! Mutual TLS between nodes. When a connection is refused, both sides log why.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+
 use rollcall_proto::packet::QoS;
 use rollcall_testkit::authority::{IssuedCertificate, TestCa};
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
@@ -200,8 +203,11 @@ fn write_text(dir: &TempDir, name: &str, text: &str) {
 async fn hosts_are_added_to_a_certificate_without_changing_its_key_chain_or_expiry() {
     let dir = tempfile::tempdir().expect("failed to create temp dir");
     certs_output(&dir, "listener a --lasts 7d").await;
-    let (key, authority) = (read_text(&dir, "listener.key"), read_text(&dir, "ca.pem"));
+    let key = read_text(&dir, "listener.key");
+    let authority = read_text(&dir, "ca.pem");
     write_text(&dir, "listener.pem", &[read_text(&dir, "listener.pem"), key.clone(), authority.clone()].concat());
+    let permissions = Permissions::from_mode(0o640);
+    std::fs::set_permissions(dir.path().join("listener.pem"), permissions).expect("failed to set permissions");
     let listed = certs_output(&dir, "list").await;
     let expiry = listed.split_whitespace().last().expect("nothing is listed");
 
@@ -211,7 +217,7 @@ async fn hosts_are_added_to_a_certificate_without_changing_its_key_chain_or_expi
     let chain = read_text(&dir, "listener.pem");
     assert!(chain.ends_with(&(authority + &key)), "{chain}");
     let permissions = std::fs::metadata(dir.path().join("listener.pem")).expect("the file is missing").permissions();
-    assert_eq!(std::os::unix::fs::PermissionsExt::mode(&permissions) & 0o007, 0, "everyone can read the key");
+    assert_eq!(permissions.mode() & 0o777, 0o640);
     assert!(certs_output(&dir, "list").await.contains(expiry));
     certs_output(&dir, "node a").await;
     assert!(certs_output(&dir, "node --add a b").await.contains("node-a.pem is now valid for a, b"));
@@ -242,9 +248,10 @@ async fn renewal_continues_after_a_certificate_that_it_cannot_renew_and_then_fai
     for line in ["node a", "node b"] {
         certs_output(&dir, line).await;
     }
-    std::fs::remove_file(dir.path().join("node-a.key")).expect("failed to remove the key");
+    write_text(&dir, "node-a.key", &read_text(&dir, "node-b.key"));
+    write_text(&dir, "empty.pem", "");
     let output = certs_output(&dir, "renew --all").await;
-    assert!(output.contains("node-b.pem was renewed") && output.contains("could not be renewed: 1"), "{output}");
+    assert!(output.contains("node-b.pem was renewed") && output.contains("could not be renewed: 2"), "{output}");
 }
 
 #[tokio::test]

@@ -98,10 +98,6 @@ impl CertificateDir {
         if !self.authority.is_same_as(&self.require_issuer(&certificate)?) {
             return Err(CertsError::OtherAuthority { path: files.cert });
         }
-        if read_key(&files.key)?.public_key_raw() != certificate.public_key {
-            let reason = format!("it is not the key of {}", files.cert.display());
-            return Err(CertsError::Unusable { path: files.key, reason });
-        }
         for host in hosts {
             if !certificate.subject.hosts.iter().any(|known| known.eq_ignore_ascii_case(host)) {
                 certificate.subject.hosts.push(host.clone());
@@ -126,7 +122,12 @@ impl CertificateDir {
         if self.authority.has_expired() {
             return Err(CertsError::Unusable { path: self.path.join("ca.pem"), reason: "it has expired".into() });
         }
-        let key = read_key(&certificate.path.with_extension("key"))?;
+        let key_path = certificate.path.with_extension("key");
+        let key = read_key(&key_path)?;
+        if key.public_key_raw() != certificate.public_key {
+            let reason = format!("it is not the key of {}", certificate.path.display());
+            return Err(CertsError::Unusable { path: key_path, reason });
+        }
         let renewed = self.authority.sign(&certificate.subject, &key, validity)?;
         replace_certificate(&certificate.path, &renewed, self.authority.is_same_as(&issuer))
     }

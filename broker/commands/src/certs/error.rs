@@ -22,7 +22,7 @@ pub enum CertsError {
     ForeignAuthorityKey { path: PathBuf },
     #[error("{path} is from a newer authority in ca.pem than ca.key: renew it with the key of that one", path = .path.display())]
     SupersededAuthority { path: PathBuf },
-    #[error("{path} was not issued by an authority in the ca.pem of its folder, so it stays as it is: ask its issuer for a new one, or append its issuer's certificate to ca.pem to let `rollcall certs renew --all` move it to the folder's authority", path = .path.display())]
+    #[error("{path} was not issued by an authority in the ca.pem of its folder, so it stays as it is: ask its issuer for a new one. Only if its clients trust the folder's authority, you can instead move it and its key away, and issue a new one", path = .path.display())]
     ForeignCertificate { path: PathBuf },
     #[error("{path} is from another authority in ca.pem than ca.key, so its clients may not trust a replacement: once they trust the authority of ca.key, run `rollcall certs renew --all` first", path = .path.display())]
     OtherAuthority { path: PathBuf },

@@ -113,12 +113,20 @@ pub fn replace_certificate(path: &Path, certificate: &str, keeps_chain: bool) ->
     let (certificates, keys): (Vec<_>, Vec<_>) = blocks.partition(|block| block.starts_with("CERTIFICATE-"));
     let chain = certificates.iter().skip(1).filter(|_| keeps_chain);
     let rest: String = chain.chain(&keys).flat_map(|block| [BEGIN, *block, "\n"]).collect();
-    let visibility = if keys.is_empty() { FileVisibility::Public } else { FileVisibility::Service };
-    write_atomically(path, &[certificate, rest.as_str()].concat(), visibility)
+    let text = [certificate, rest.as_str()].concat();
+    if keys.is_empty() {
+        return write_atomically(path, &text, FileVisibility::Public);
+    }
+    // Exactly those who could read the key must be able to read it afterwards.
+    let io_error = |source| CertsError::Io { path: path.into(), source };
+    let old = fs::metadata(path).map_err(io_error)?;
+    write_atomically(path, &text, FileVisibility::Owner)?;
+    chown(path, Some(old.uid()), Some(old.gid())).map_err(io_error)?;
+    fs::set_permissions(path, old.permissions()).map_err(io_error)
 }
 
-/// Reads every `*.pem` file in `dir` as a certificate, sorted by file name.
-pub fn read_certificates(dir: &Path) -> Result<Vec<CertificateFile>, CertsError> {
+/// Returns the paths of the `*.pem` files in `dir`, sorted by name.
+pub fn pem_paths(dir: &Path) -> Result<Vec<PathBuf>, CertsError> {
     let io_error = |source| CertsError::Io { path: dir.into(), source };
     let mut files = Vec::new();
     for entry in fs::read_dir(dir).map_err(io_error)? {
@@ -128,7 +136,7 @@ pub fn read_certificates(dir: &Path) -> Result<Vec<CertificateFile>, CertsError>
         }
     }
     files.sort();
-    files.iter().map(|path| CertificateFile::read(path)).collect()
+    Ok(files)
 }
 
 /// The read permissions of a written file.
