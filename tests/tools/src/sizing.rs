@@ -148,6 +148,8 @@ async fn log_in<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, number: u32) -
         codec::encode(&packet, Version::V311, &mut bytes).expect("failed to encode");
     }
     stream.write_all(&bytes).await.expect("failed to send");
+    // A TLS stream may keep the bytes in its buffer, and reading does not send them.
+    stream.flush().await.expect("failed to send");
     let mut response = [0; CONNACK_AND_SUBACK.len()];
     timeout(HANG_TIMEOUT, stream.read_exact(&mut response)).await.expect("no response").expect("failed to read");
     assert_eq!(response, CONNACK_AND_SUBACK);
