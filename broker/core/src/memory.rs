@@ -17,9 +17,13 @@ use rollcall_util::throttle::LogThrottle;
 
 use crate::router::Router;
 
-/// How often the pressure is relieved, and how often the memory is measured while most of it is free.
+/// How often the pressure is relieved.
 const RELIEF_INTERVAL: Duration = Duration::from_secs(1);
-/// How often it is measured otherwise.
+/// How often the memory is measured while less than each percentage of the limit is used. Each interval ends before the pressure
+/// begins, unless the memory grows by over a third of the limit in a second. Clients' buffers can, so their growth is measured at once.
+const MEASUREMENT_INTERVALS: [(u64, Duration); 3] =
+    [(33, Duration::from_secs(1)), (50, Duration::from_millis(500)), (60, Duration::from_millis(250))];
+/// How often it is measured above those percentages.
 const BUSY_MEASUREMENT_INTERVAL: Duration = Duration::from_millis(50);
 /// How often free memory is returned to the system while there is no pressure.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(10);
@@ -158,7 +162,7 @@ impl MemoryGovernor {
             if pressure >= MemoryPressure::Critical && warnings.allows(PRESSURE_WARNING_INTERVAL) {
                 tracing::warn!(used_bytes, max_bytes, "memory is low, holding back clients (node.max_memory)");
             }
-            next_tick(if used_bytes < max_bytes / 3 { RELIEF_INTERVAL } else { BUSY_MEASUREMENT_INTERVAL }).await;
+            next_tick(measurement_interval(used_bytes * 100 / max_bytes)).await;
         }
     }
 
@@ -177,9 +181,27 @@ impl MemoryGovernor {
     }
 }
 
+fn measurement_interval(used_percent: u64) -> Duration {
+    let found = MEASUREMENT_INTERVALS.into_iter().find(|(below_percent, _)| used_percent < *below_percent);
+    found.map_or(BUSY_MEASUREMENT_INTERVAL, |(_, interval)| interval)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn growth_by_a_third_of_the_limit_a_second_is_measured_before_the_pressure_begins() {
+        for used_percent in 0..68 {
+            let growth_percent = 33.4 * measurement_interval(used_percent).as_secs_f64();
+            assert!(used_percent as f64 + growth_percent < 70.0, "at {used_percent} %");
+        }
+        assert_eq!(measurement_interval(70), BUSY_MEASUREMENT_INTERVAL);
+        assert!(
+            measurement_interval(45) >= 10 * BUSY_MEASUREMENT_INTERVAL,
+            "a half empty node would wake up too often"
+        );
+    }
 
     #[test]
     fn large_packet_waits_until_an_admitted_one_is_complete_or_overdue() {

@@ -19,6 +19,8 @@ use tokio::time::{interval, sleep, sleep_until};
 const PAYLOAD_BYTES: usize = 100;
 /// How long each figure without a natural end is measured.
 const MEASURING_TIME: Duration = Duration::from_secs(15);
+/// How many times the CPU time of an empty idle cluster the one with waiting messages may use. The excess allows for noise.
+const MAX_IDLE_CPU_RATIO: f64 = 1.2;
 const IDLE_TIME: Duration = Duration::from_secs(60);
 const STEADY_DELAY: Duration = Duration::from_secs(2);
 /// At the steady rate of 1,000 a second, this many messages are sent every 10 ms.
@@ -41,15 +43,11 @@ pub struct DelayedArgs {
     #[arg(long, default_value_t = 100_000)]
     burst: u32,
     /// `node.max_memory`, in MiB.
-    #[arg(long, default_value_t = 1024)]
+    #[arg(long, default_value_t = 256)]
     max_memory_mib: u64,
     /// How many times their usual p99 other clients may see during the burst.
     #[arg(long, default_value_t = 3.0)]
     max_ratio: f64,
-    /// How many times the CPU time of an empty idle cluster the one with waiting messages may use. The excess allows for noise,
-    /// and for the background check of their files.
-    #[arg(long, default_value_t = 1.2)]
-    max_idle_ratio: f64,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -65,7 +63,7 @@ pub async fn run(arguments: DelayedArgs) -> ExitCode {
     backend.publish_all((0..arguments.waiting).map(|number| delayed(86_400, &format!("later/{number}"), 0))).await;
     println!("stored {} messages in {:.1?}", arguments.waiting, started_at.elapsed());
     let empty_cluster = TestCluster::start_with(arguments.nodes, &settings).await;
-    let mut is_within_limits = compare_idle(&cluster, empty_cluster).await <= arguments.max_idle_ratio;
+    let mut is_within_limits = compare_idle(&cluster, empty_cluster).await <= MAX_IDLE_CPU_RATIO;
 
     let lateness = measure_lateness(&cluster, &mut backend).await;
     println!("lateness at 1,000 a second: {lateness}");

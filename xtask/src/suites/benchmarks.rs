@@ -49,9 +49,6 @@ fn steps(form: SuiteForm) -> Vec<Step> {
     for tool in ["backlog", "delayed", "growth", "hostile", "rule"] {
         steps.push(Step::tool(tool, CpuLoad::Full, tool, BuildProfile::Release, &[]));
     }
-    // A node that uses more than a third of its memory limit measures its memory 20 times a second, even while it is idle.
-    let small_memory = &["--max-memory-mib=256", "--max-idle-ratio=1.8"];
-    steps.push(Step::tool("delayed-small-memory", CpuLoad::Full, "delayed", BuildProfile::Release, small_memory));
     for bench in ["codec", "history", "inbox", "reaper", "roster"] {
         steps.push(Step::new(bench, CpuLoad::Full, move |context| {
             context.run_main(context.cargo().args(["bench", "--locked", "--workspace", "--bench", bench, "--"]))
