@@ -21,6 +21,8 @@ const PAYLOAD_BYTES: usize = 100;
 const MEASURING_TIME: Duration = Duration::from_secs(15);
 /// How many times the CPU time of an empty idle cluster the one with waiting messages may use. The excess allows for noise.
 const MAX_IDLE_CPU_RATIO: f64 = 1.2;
+/// Snapshots, the return of freed memory and the first step of the check for damaged files are over after this time.
+const SETTLE_TIME: Duration = Duration::from_secs(75);
 const IDLE_TIME: Duration = Duration::from_secs(60);
 const STEADY_DELAY: Duration = Duration::from_secs(2);
 /// At the steady rate of 1,000 a second, this many messages are sent every 10 ms.
@@ -48,14 +50,24 @@ pub struct DelayedArgs {
     /// How many times their usual p99 other clients may see during the burst.
     #[arg(long, default_value_t = 3.0)]
     max_ratio: f64,
+    /// `disk.scrub_rate`. The check for damaged files reads any stored data at this rate. With the minimum, the idle CPU time is
+    /// that of waiting alone.
+    #[arg(long, default_value = "1KiB")]
+    scrub_rate: String,
 }
 
 #[tokio::main(flavor = "current_thread")]
 pub async fn run(arguments: DelayedArgs) -> ExitCode {
     let max_memory = format!("node.max_memory={}MiB", arguments.max_memory_mib);
+    let scrub_rate = format!("disk.scrub_rate={}", arguments.scrub_rate);
     // One subscriber gets the whole burst, and must not lose any of it.
-    let settings =
-        ["listeners.tcp.delayed_publishing=true", &max_memory, "inbox.max_messages=1000000", "inbox.max_bytes=64MiB"];
+    let settings = [
+        "listeners.tcp.delayed_publishing=true",
+        &max_memory,
+        &scrub_rate,
+        "inbox.max_messages=1000000",
+        "inbox.max_bytes=64MiB",
+    ];
     let cluster = TestCluster::start_with(arguments.nodes, &settings).await;
     let mut backend = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("backend").keep_alive(0)).await;
 
@@ -98,8 +110,7 @@ fn last_node(cluster: &TestCluster) -> SocketAddr {
 /// Returns how many times the CPU time of `empty` the cluster with waiting messages uses. Both are measured during the same time,
 /// because the cost of an idle node's wake-ups varies with the state of the machine.
 async fn compare_idle(waiting: &TestCluster, empty: TestCluster) -> f64 {
-    // Snapshots and the return of freed memory come first.
-    sleep(MEASURING_TIME).await;
+    sleep(SETTLE_TIME).await;
     let (with_messages, without) =
         tokio::join!(report_idle(waiting, "they wait"), report_idle(&empty, "nothing waits"));
     with_messages.div_duration_f64(without)
