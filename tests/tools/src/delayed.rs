@@ -50,33 +50,18 @@ pub struct DelayedArgs {
     /// How many times their usual p99 other clients may see during the burst.
     #[arg(long, default_value_t = 3.0)]
     max_ratio: f64,
-    /// `disk.scrub_rate`. The check for damaged files reads any stored data at this rate. With the minimum, the idle CPU time is
-    /// that of waiting alone.
-    #[arg(long, default_value = "1KiB")]
-    scrub_rate: String,
+    /// Leave out the comparison of idle clusters, which takes three minutes.
+    #[arg(long)]
+    skip_idle: bool,
 }
 
 #[tokio::main(flavor = "current_thread")]
 pub async fn run(arguments: DelayedArgs) -> ExitCode {
-    let max_memory = format!("node.max_memory={}MiB", arguments.max_memory_mib);
-    let scrub_rate = format!("disk.scrub_rate={}", arguments.scrub_rate);
-    // One subscriber gets the whole burst, and must not lose any of it.
-    let settings = [
-        "listeners.tcp.delayed_publishing=true",
-        &max_memory,
-        &scrub_rate,
-        "inbox.max_messages=1000000",
-        "inbox.max_bytes=64MiB",
-    ];
-    let cluster = TestCluster::start_with(arguments.nodes, &settings).await;
-    let mut backend = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("backend").keep_alive(0)).await;
+    let mut is_within_limits = arguments.skip_idle || compare_idle(&arguments).await <= MAX_IDLE_CPU_RATIO;
 
-    let started_at = Instant::now();
-    backend.publish_all((0..arguments.waiting).map(|number| delayed(86_400, &format!("later/{number}"), 0))).await;
-    println!("stored {} messages in {:.1?}", arguments.waiting, started_at.elapsed());
-    let empty_cluster = TestCluster::start_with(arguments.nodes, &settings).await;
-    let mut is_within_limits = compare_idle(&cluster, empty_cluster).await <= MAX_IDLE_CPU_RATIO;
-
+    let cluster = start_cluster(&arguments, &[]).await;
+    let mut backend = store_waiting_messages(&cluster, arguments.waiting).await;
+    sleep(MEASURING_TIME).await;
     let lateness = measure_lateness(&cluster, &mut backend).await;
     println!("lateness at 1,000 a second: {lateness}");
     is_within_limits &= lateness.quantile(1.0) <= MAX_LATENESS;
@@ -88,6 +73,23 @@ pub async fn run(arguments: DelayedArgs) -> ExitCode {
     println!("peak memory of a node: {} of {} MiB", peak_bytes >> 20, arguments.max_memory_mib);
     is_within_limits &= peak_bytes <= arguments.max_memory_mib << 20;
     if is_within_limits { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+async fn start_cluster(arguments: &DelayedArgs, more_settings: &[&str]) -> TestCluster {
+    let max_memory = format!("node.max_memory={}MiB", arguments.max_memory_mib);
+    // One subscriber gets the whole burst, and must not lose any of it.
+    let settings =
+        ["listeners.tcp.delayed_publishing=true", &max_memory, "inbox.max_messages=1000000", "inbox.max_bytes=64MiB"];
+    TestCluster::start_with(arguments.nodes, &[&settings[..], more_settings].concat()).await
+}
+
+/// Stores messages that wait for a day, and returns their publisher.
+async fn store_waiting_messages(cluster: &TestCluster, count: u32) -> RawClient {
+    let mut backend = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("backend").keep_alive(0)).await;
+    let started_at = Instant::now();
+    backend.publish_all((0..count).map(|number| delayed(86_400, &format!("later/{number}"), 0))).await;
+    println!("stored {count} messages in {:.1?}", started_at.elapsed());
+    backend
 }
 
 /// Returns a message whose payload begins with `stamp`.
@@ -107,12 +109,17 @@ fn last_node(cluster: &TestCluster) -> SocketAddr {
     cluster.nodes[cluster.nodes.len() - 1].mqtt()
 }
 
-/// Returns how many times the CPU time of `empty` the cluster with waiting messages uses. Both are measured during the same time,
+/// Returns how many times the CPU time of an empty cluster one with waiting messages uses. Both are measured during the same time,
 /// because the cost of an idle node's wake-ups varies with the state of the machine.
-async fn compare_idle(waiting: &TestCluster, empty: TestCluster) -> f64 {
+async fn compare_idle(arguments: &DelayedArgs) -> f64 {
+    // The check for damaged files reads any stored data at this rate. With the minimum, only the cost of waiting is left.
+    let settings = ["disk.scrub_rate=1KiB"];
+    let waiting = start_cluster(arguments, &settings).await;
+    store_waiting_messages(&waiting, arguments.waiting).await;
+    let empty = start_cluster(arguments, &settings).await;
     sleep(SETTLE_TIME).await;
     let (with_messages, without) =
-        tokio::join!(report_idle(waiting, "they wait"), report_idle(&empty, "nothing waits"));
+        tokio::join!(report_idle(&waiting, "they wait"), report_idle(&empty, "nothing waits"));
     with_messages.div_duration_f64(without)
 }
 
