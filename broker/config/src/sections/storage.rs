@@ -68,7 +68,7 @@ config_section! {
         pub max_bytes: u64,
         /// Maximum due messages that are published per second. Further ones are late. With a higher value, a burst of them
         /// ends sooner, but delays other clients more.
-        #[config(integer(1_000, 20_000), default = "4000")]
+        #[config(integer(1_000, 20_000), default = "2000")]
         pub max_publish_rate: u32,
     }
 }
