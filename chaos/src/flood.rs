@@ -26,7 +26,7 @@ const DROPPED_EVENTS_METRIC: &str = "rollcall_refusal_events_dropped_total";
 /// How many wrong passwords from one address a node hashes in a burst, by default. An uncached valid login may wait
 /// behind them.
 const FAILED_LOGIN_BURST: u32 = 20;
-/// How long it may take until every refusal is either logged or counted as dropped.
+/// How long the check waits for the next refusal to be logged or counted as dropped. A slow cluster commits the events late.
 const ACCOUNTING_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -137,13 +137,18 @@ async fn check_refusal_accounting(
 ) -> anyhow::Result<Vec<String>> {
     let min_refusals = counts.refused;
     let max_refusals = counts.refused + counts.unknown;
-    let started = Instant::now();
+    let mut accounted_count = 0;
+    let mut progressed_at = Instant::now();
     let (events, dropped) = loop {
         let events = gather::fetch_events_after(cluster, 0, after).await?;
         let of_flood = |peer: &str| peer.starts_with(&format!("{FLOOD_SOURCE_ADDRESS}:"));
         let events = events.iter().filter(|event| event["peername"].as_str().is_some_and(of_flood)).count() as u64;
         let dropped = count_dropped_events(cluster).await? - before;
-        if events + dropped >= min_refusals || started.elapsed() > ACCOUNTING_TIMEOUT {
+        if events + dropped > accounted_count {
+            accounted_count = events + dropped;
+            progressed_at = Instant::now();
+        }
+        if accounted_count >= min_refusals || progressed_at.elapsed() > ACCOUNTING_TIMEOUT {
             break (events, dropped);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
