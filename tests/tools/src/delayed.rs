@@ -109,7 +109,7 @@ fn last_node(cluster: &TestCluster) -> SocketAddr {
     cluster.nodes[cluster.nodes.len() - 1].mqtt()
 }
 
-/// Returns how many times the CPU time of an empty cluster one with waiting messages uses. Both are measured during the same time,
+/// Returns the CPU time of an idle cluster with waiting messages, divided by that of an empty cluster. Both are measured at once,
 /// because the cost of an idle node's wake-ups varies with the state of the machine.
 async fn compare_idle(arguments: &DelayedArgs) -> f64 {
     // The check for damaged files reads any stored data at this rate. With the minimum, only the cost of waiting is left.
