@@ -10,7 +10,7 @@ use crate::check::verdict::Verdict;
 use crate::history::{BystanderWait, FaultSpan, ProbeRecord, RunHistory, RunTime};
 use crate::run::schedule::FaultKind;
 
-/// How long the probes of a healthy node may fail in a row.
+/// How long the probes of a healthy node may fail in a row, and how long one of them may take.
 const MAX_OUTAGE: Duration = Duration::from_secs(5);
 
 /// How long a client may wait while another node's links are faulty: `cluster.node_timeout`, and 5 s.
@@ -74,14 +74,16 @@ fn check_bystanders(history: &RunHistory, span: &FaultSpan, verdict: &mut Verdic
     }
 }
 
-/// Returns the longest run of failed probes on `node` during `span`.
+/// Returns the duration of the longest run of failed probes, or of the slowest probe, on `node` during `span`.
 fn max_outage(history: &RunHistory, span: &FaultSpan, node: usize) -> Duration {
     let is_during = |probe: &&ProbeRecord| {
         probe.node == node && probe.ended_at >= span.started_at && probe.started_at <= span.recovered_at
     };
     let probes: Vec<&ProbeRecord> = history.probes.iter().filter(is_during).collect();
     let failures = probes.split(|probe| probe.succeeded);
-    failures.filter_map(|failed| Some(failed.last()?.ended_at - failed.first()?.started_at)).max().unwrap_or_default()
+    let failure_durations = failures.filter_map(|failed| Some(failed.last()?.ended_at - failed.first()?.started_at));
+    let probe_durations = probes.iter().map(|probe| probe.ended_at - probe.started_at);
+    failure_durations.chain(probe_durations).max().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -108,6 +110,17 @@ mod tests {
         assert_eq!(violations(FaultKind::HangingDisk, 1, 4), 0);
         assert_eq!(violations(FaultKind::HangingDisk, 0, 18), 0, "the sick node itself");
         assert_eq!(violations(FaultKind::Partition, 1, 6), 0, "another promise");
+    }
+
+    #[test]
+    fn probe_that_succeeds_too_slowly_is_a_violation() {
+        let violations = |seconds: u64| {
+            let probe = ProbeRecord { node: 1, started_at: secs(12), ended_at: secs(12 + seconds), succeeded: true };
+            let spans = vec![fault_span(FaultKind::HangingDisk, &[0], 10, 30)];
+            check(&RunHistory { probes: vec![probe], spans, ..RunHistory::default() }).violations
+        };
+        assert_eq!(violations(5), 0);
+        assert_eq!(violations(6), 1);
     }
 
     #[test]
