@@ -77,6 +77,11 @@ pub struct RunArgs {
     /// Only these kinds of clients.
     #[arg(long, value_enum, value_delimiter = ',')]
     clients: Vec<ClientKind>,
+    /// Divides the number of clients by this, and lets them pause between their rounds.
+    ///
+    /// At 1, the clients use all CPU time of a small machine. A promised time limit can then be missed for that reason alone.
+    #[arg(long, default_value_t = 1, value_name = "FACTOR", value_parser = value_parser!(u8).range(1..=10))]
+    load_divisor: u8,
     /// MiB of each node's disk, where clients fill it.
     #[arg(long, default_value_t = 400, value_name = "MIB")]
     disk: u32,
@@ -161,7 +166,7 @@ pub async fn run(arguments: &RunArgs) -> anyhow::Result<()> {
             Err(error)
         }
     };
-    cluster.finish(verdict)
+    cluster.finish(verdict).with_context(|| format!("seed {seed}"))
 }
 
 async fn run_on_external_brokers(arguments: &RunArgs, scenario: &Scenario, seed: u64) -> anyhow::Result<()> {
@@ -196,10 +201,12 @@ fn check_and_report(arguments: &RunArgs, scenario: &Scenario, history: &RunHisto
         println!("chaos: the timeline is in {}", path.display());
     }
     let violations: u64 = verdicts.iter().map(|verdict| verdict.violations).sum();
-    for verdict in &verdicts {
-        verdict.examples.iter().for_each(|example| println!("chaos: {}: {example}", verdict.promise));
-    }
-    ensure!(violations == 0, "{violations} violations, listed above");
+    // The examples belong in the error, which is printed after the nodes' logs: CI systems keep only the end of the output.
+    let examples: Vec<String> = verdicts
+        .iter()
+        .flat_map(|verdict| verdict.examples.iter().map(|example| format!("{}: {example}", verdict.promise)))
+        .collect();
+    ensure!(violations == 0, "{violations} violations:\n{}", examples.join("\n"));
     let unchecked = scenario.unchecked_promises(&verdicts);
     // Other brokers have no event log, so only their streams are checked.
     ensure!(unchecked.is_empty() || !arguments.ports.is_empty(), "nothing was compared for {}", unchecked.join(", "));

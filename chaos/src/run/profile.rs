@@ -138,7 +138,7 @@ impl Scenario {
             faults,
             clients,
             disks,
-            load_divisor: 1,
+            load_divisor: arguments.load_divisor.into(),
             slack: Duration::try_from_secs_f64(arguments.slack).map_err(ScenarioError::Slack)?,
             max_stored_events: arguments.max_stored_events,
             is_simulated: false,

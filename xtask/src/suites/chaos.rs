@@ -1,7 +1,7 @@
 //! Clusters under faults: simulated ones, and real processes.
 //!
-//! The simulation asserts the promised deadlines in virtual time. On real processes, the short form allows at least ten
-//! times as much. The long form uses the programs' defaults, which allow a revocation one second more than promised.
+//! The simulation asserts the promised deadlines in virtual time. Real processes get more time, as docs/design/testing.md
+//! lists. The short form also has fewer clients, because its nodes are not optimized.
 
 use crate::cargo::BuildTarget;
 use crate::context::RunAs;
@@ -38,7 +38,7 @@ fn short_runs() -> Vec<Step> {
     let step = |name, load, arguments| chaos_step(SuiteForm::Short, name, load, arguments);
     vec![
         // These two wait until a probe completes a round trip within seconds, which an overloaded machine prevents.
-        step("run", CpuLoad::Full, "run --minutes=0.3 --slack=10 --disk=128"),
+        step("run", CpuLoad::Full, "run --minutes=0.3 --slack=10 --disk=128 --load-divisor=3"),
         step(
             "durable",
             CpuLoad::Full,
