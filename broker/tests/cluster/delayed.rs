@@ -186,6 +186,43 @@ async fn retain_and_expiry_take_effect_when_the_message_is_due() {
 }
 
 #[apply(simulated!)]
+async fn expiry_interval_runs_while_a_due_message_cannot_be_published() {
+    const DOWNTIME_SECS: u32 = 30;
+    const LONG_EXPIRY_SECS: u32 = 600;
+    let mut cluster = PROFILE.start_with(1, &[DELAYS_ON]).await;
+    let options = ClientOptions::v5("pump").persistent();
+    let mut pump = subscriber(&cluster, 0, &options, "cmd/#").await;
+    let mut backend = connect(&cluster, 0, "backend").await;
+    backend.retain("cmd/state", b"old").await;
+    assert_eq!(pump.next_message(HANG_TIMEOUT).await.payload, "old");
+    pump.disconnect().await;
+    for (topic, payload, expiry_secs) in [("state", "stale", 3), ("event", "valid", LONG_EXPIRY_SECS)] {
+        let properties = Some(Box::new(PublishProperties { message_expiry: Some(expiry_secs), ..Default::default() }));
+        let delayed = new_publish(format!("$delayed/10/cmd/{topic}"), payload, QoS::AtLeastOnce);
+        assert_eq!(backend.publish_with(Publish { retain: true, properties, ..delayed }).await, ReasonCode::Success);
+    }
+    cluster.kill_all();
+    tokio::time::sleep(Duration::from_secs(DOWNTIME_SECS.into())).await;
+    cluster.nodes[0].spawn();
+    cluster.wait_until_ready(0).await;
+
+    let mut pump = RawClient::connect(cluster.nodes[0].mqtt(), &options).await;
+    let mut message = pump.next_message(HANG_TIMEOUT).await;
+    // The acknowledgement of the old value may not have been stored before the kill.
+    if message.payload == "old" {
+        message = pump.next_message(HANG_TIMEOUT).await;
+    }
+    assert_eq!(message.payload, "valid");
+    let remaining_secs = message.properties.and_then(|properties| properties.message_expiry).expect("no expiry");
+    assert!((500..=LONG_EXPIRY_SECS - 19).contains(&remaining_secs), "{remaining_secs}");
+    wait_for_drops(&cluster, "expired", 1).await;
+    let mut reader = subscriber(&cluster, 0, &ClientOptions::v5("reader"), "cmd/state").await;
+    backend = connect(&cluster, 0, "backend").await;
+    backend.publish("cmd/state", b"marker", QoS::AtLeastOnce).await;
+    assert!(reader.messages_before(b"marker").await.is_empty(), "the expired value has replaced the old one");
+}
+
+#[apply(simulated!)]
 async fn real_topic_is_authorized_when_it_is_accepted_and_again_when_it_is_due() {
     let cluster = PROFILE.start_with(1, &[DELAYS_ON]).await;
     let deny = |topic: &str| json!({ "effect": "deny", "actions": ["pub"], "resources": [topic] });

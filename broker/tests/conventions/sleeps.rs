@@ -28,7 +28,7 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     ("cluster/inbox_opening.rs", 1),
     // The downtime of a whole cluster.
     ("cluster/inboxes.rs", 1),
-    ("cluster/delayed.rs", 1),
+    ("cluster/delayed.rs", 2),
     // The lifetime of a message.
     ("cluster/receipts.rs", 4),
     // How long a file is away.

@@ -117,13 +117,19 @@ impl Router {
         directory: &AccessDirectory,
     ) -> Result<(), ClusterError> {
         let now = boottime();
+        let log_time = self.cluster.replica().clock().now();
         let mut allowed = Vec::with_capacity(due.len());
         let mut forbidden = Vec::new();
-        for DelayedMessage { message, details, .. } in due {
+        for DelayedMessage { id, message, details } in due {
             if details.publisher.is_some_and(|publisher| directory.forbids_delayed(&publisher, &message)) {
                 forbidden.push(message);
             } else {
-                allowed.push(Message { expires_at: expires_at(details.expires_in_ms, now), ..message });
+                // The expiry interval has been running since the message was due. Only whole seconds count, so a message that is
+                // on time has all of it. One that has none left is still routed, so it replaces an older retained message and
+                // is counted like any other that expires.
+                let overdue_ms = log_time.since(id.due_at()) / 1_000 * 1_000;
+                let remaining_ms = details.expires_in_ms.map(|interval_ms| interval_ms.saturating_sub(overdue_ms));
+                allowed.push(Message { expires_at: expires_at(remaining_ms, now), ..message });
             }
         }
         let publishers: Vec<_> = allowed.iter().map(|message| message.publisher.clone()).collect();
