@@ -18,13 +18,15 @@ use crate::sockets;
 pub const FLOOD_SOURCE_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 /// The number of clients that send the invalid logins. Each has one attempt in progress at a time.
 const FLOOD_CLIENT_COUNT: u32 = 250;
+/// The CONNACK reason code of a node that has lost contact with the leader, among others. Such a node cannot commit an event.
+const SERVER_UNAVAILABLE: u8 = 0x88;
 
 /// How the broker responded to the invalid logins.
 #[derive(Debug, Default)]
 pub struct FloodCounts {
     pub refused: u64,
     pub accepted: u64,
-    /// Attempts whose connection failed before a CONNACK.
+    /// Attempts that may have no event: the connection failed before a CONNACK, or the node was unavailable.
     pub unknown: u64,
 }
 
@@ -49,7 +51,7 @@ pub async fn flood(ports: Arc<[u16]>, rate: u32, duration: Duration) -> anyhow::
                 }
                 match log_in(*port, attacker).await {
                     Ok(()) => counts.accepted += 1,
-                    Err(ConnectionError::Refused(_)) => counts.refused += 1,
+                    Err(ConnectionError::Refused(code)) if code != SERVER_UNAVAILABLE => counts.refused += 1,
                     Err(_) => counts.unknown += 1,
                 }
             }
