@@ -75,7 +75,6 @@ pub async fn configure(cluster: &ChaosCluster, recorder: &RunRecorder) -> anyhow
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     client.disconnect().await;
-    // By now the new cluster has also reached the feature level that groups need.
     for group in &GROUPS {
         let created = cluster.api.put(0, &format!("presence-groups/{}", group.name), &group_definition(group)).await;
         created.with_context(|| format!("failed to create the presence group {}", group.name))?;

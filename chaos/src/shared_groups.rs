@@ -31,7 +31,7 @@ const PUBLISHER_COUNT: usize = 5;
 const ACK_TIMEOUT: &str = "2s";
 /// So high that no message of the declared group becomes a dead letter.
 const MAX_DELIVERIES: u32 = 1_000_000;
-/// How long a new cluster may take to reach the feature level that group queues need.
+/// How long a new cluster may take to accept a declaration.
 const DECLARE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Messages count as lost once none of them has been settled for this long. It covers the cleanup of an expired session.
 const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -65,7 +65,6 @@ impl SharedGroupWorkload {
         let mut groups = Vec::new();
         let mut drivers = JoinSet::new();
         let api = cluster.api.clone();
-        // The declaration comes first: once it succeeds, the feature level gives the undeclared group a queue too.
         if can_declare {
             declare_group(cluster).await?;
             groups.push(GroupUnderTest::new(GroupKind::Declared, context));

@@ -17,7 +17,6 @@ pub(crate) mod leader_service;
 pub(crate) mod leader_task;
 pub mod lease;
 pub(crate) mod lease_renewer;
-mod legacy;
 pub(crate) mod link_health;
 mod liveness;
 pub(crate) mod local_status;

@@ -8,7 +8,6 @@ pub(crate) mod commands;
 mod delayed;
 pub(crate) mod files;
 mod inboxes;
-mod legacy;
 mod lifecycle;
 mod members;
 mod presence;
@@ -198,13 +197,5 @@ impl Cluster {
     /// [`BackupPauseError`] if a group has no leader, or a node is too busy.
     pub fn backup(&self) -> BoxFuture<'_, Result<ClusterBackup, BackupPauseError>> {
         Box::pin(ClusterBackup::capture(&self.inner.leader_access, &self.inner.presence))
-    }
-
-    /// Returns whether the cluster is at least at this feature level.
-    ///
-    /// Waits up to `cluster.claim_timeout`, because a cluster that was just formed or upgraded needs a moment to raise
-    /// its level.
-    pub async fn wait_for_feature_level(&self, level: u32) -> bool {
-        self.inner.registry.commands.wait_for_feature_level(level).await
     }
 }

@@ -43,7 +43,7 @@ use rollcall_schema::roster::{RosterBatch, RosterCommand, RosterOutcome, roster_
 use rollcall_state::batch_history::BatchHistory as _;
 use rollcall_state::message::{self, from_body};
 use rollcall_state::receipts::{RECEIPT_TOPICS_ENTRY, RECEIPTS_SECTION, parse_receipt_filters};
-use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, PEER_CALLS};
+use rollcall_state::roster::level::MIN_LEVEL;
 use rollcall_state::roster::{PendingWill, Roster, RosterEffects, RouteChange};
 use rollcall_state::routes::{MIN_LOGGED_SESSIONS, RouteTable};
 use rollcall_state::shared_group::SharedGroup;
@@ -63,6 +63,7 @@ use crate::replica::retained_reports::RetainedProgress;
 use crate::replica::state_lock::{StateLock, StateReadGuard};
 use crate::replica::ticker::AdaptiveTicker;
 use crate::replica::topology::Topology;
+use crate::transport::protocol::supported_level;
 
 /// The local copy of the roster, with the routing table and the event log that are derived from it.
 ///
@@ -292,7 +293,7 @@ impl RosterReplica {
         for will in &effects.published_wills {
             self.deliver_will(will, will.matched_at, None);
         }
-        if self.needs_barrier(batch, &effects) {
+        if Self::needs_barrier(batch, &effects) {
             self.route_index.store(index.0, Ordering::Release);
         }
         if effects.wills_fired {
@@ -352,8 +353,8 @@ impl RosterReplica {
     }
 
     /// Returns whether a caller may wait until all nodes have applied this batch. Nobody waits for the live routes of a
-    /// connection that has ended to be removed, except nodes below [`PEER_CALLS`].
-    fn needs_barrier(&self, batch: &RosterBatch, effects: &RosterEffects) -> bool {
+    /// connection that has ended to be removed.
+    fn needs_barrier(batch: &RosterBatch, effects: &RosterEffects) -> bool {
         let changes_more_than_routes = !effects.queue_changes.is_empty()
             || !effects.registry_changes.is_empty()
             || !effects.published_wills.is_empty();
@@ -365,7 +366,7 @@ impl RosterReplica {
             |command: &RosterCommand| matches!(command.kind, Some(roster_command::Kind::Unsubscribe(_)));
         let only_ends_connections =
             effects.route_changes.iter().all(is_live_removal) && !batch.commands.iter().any(is_unsubscribe);
-        !only_ends_connections || self.roster().level() < PEER_CALLS
+        !only_ends_connections
     }
 
     /// Passes a will to the local live sessions, with its remaining lifetime as of the log time `now`.
@@ -413,8 +414,14 @@ impl RosterReplica {
 
     /// Adopts the epoch that this node's own `NodeUp` was granted. It must happen while that entry is applied, because
     /// the next one may end the epoch again.
+    ///
+    /// An epoch below [`MIN_LEVEL`] only serves to raise the level. Every write needs an epoch, so no other code ever meets
+    /// a lower level.
     fn adopt_granted_epoch(&self, batch: &RosterBatch, outcomes: &[RosterOutcome]) {
         if batch.node_epoch != 0 || !self.pending.is_in_flight(NodeEpoch(0), batch.number) {
+            return;
+        }
+        if self.roster().level() < MIN_LEVEL {
             return;
         }
         for outcome in outcomes {
@@ -525,9 +532,9 @@ impl ReplicatedState for RosterReplica {
 /// Fails if the cluster's feature level is newer than this version, which would apply later entries differently from
 /// the other nodes.
 fn check_feature_level_supported(roster: &Roster) -> io::Result<()> {
-    if roster.level() > MAX_SUPPORTED_LEVEL {
-        let level = roster.level();
-        let known = MAX_SUPPORTED_LEVEL;
+    let level = roster.level();
+    let known = supported_level();
+    if level > known {
         return Err(io::Error::other(format!(
             "the cluster is at feature level {level}, this version knows {known}: start a newer version of the program"
         )));

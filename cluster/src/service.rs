@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::consensus::admission::admit_snapshot;
 use crate::consensus::group_labels::group_name;
 use crate::consensus::groups::{RaftGroup, RaftGroups};
-use crate::consensus::leader_rpc::{serve_follower, serve_proposal, serve_read_index};
+use crate::consensus::leader_rpc::serve_follower;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::NodeLeases;
 use crate::consensus::local_status::LocalStatus;
@@ -151,6 +151,7 @@ impl Node for NodeService {
             member_addresses: witnesses.map(|node| node.rpc_address.clone()).collect(),
             cluster_id: state.cluster_id(),
             has_quorum: self.leases.has_recent_quorum_contact(),
+            feature_level: state.level(),
         }))
     }
 
@@ -249,6 +250,9 @@ impl Node for NodeService {
         self.reject_vote_without_log(&group)?;
         self.groups.vote_guard().wait_for_first_survey().await;
         let vote = decode_vote(request.vote).map_err(invalid_argument)?;
+        if self.peers.outdated().contains(vote.leader_id.node_id) {
+            return Err(Status::failed_precondition("the version of the candidate is too old"));
+        }
         if !group.may_vote_for(vote.leader_id.node_id, request.last_log_id.as_ref().map(decode_log_id)) {
             return Err(Status::failed_precondition("the candidate may lack committed entries"));
         }
@@ -265,8 +269,7 @@ impl Node for NodeService {
         }
         let mut rpc: VoteRequest<TypeConfig> = VoteRequest::new(vote, request.last_log_id.as_ref().map(decode_log_id));
         if request.leadership_transfer {
-            // An older candidate does not name the leader, so this replica's own is assumed.
-            rpc.leadership_transfer_from = Some(decode_vote(request.transfer_from).unwrap_or(group.metrics().vote));
+            rpc.leadership_transfer_from = Some(decode_vote(request.transfer_from).map_err(invalid_argument)?);
         }
         let response = if request.pre_vote { group.raft.pre_vote(rpc).await } else { group.raft.vote(rpc).await };
         let response = response.map_err(internal_error)?;
@@ -322,7 +325,7 @@ impl Node for NodeService {
         let length = header.size_bytes;
         let snapshots = group.snapshots.clone();
         let writer = run_blocking(move || snapshots.begin()).await.flatten().map_err(internal_error)?;
-        let bodies = self.groups.shard(group.group_id).and_then(|replica| replica.begin_body_import(length));
+        let bodies = self.groups.shard(group.group_id).map(|replica| replica.begin_body_import(length));
         let import = SnapshotImport::new(writer, bodies);
         let received =
             receive_snapshot(import, first, chunks, LogIndex(index), length, wire_meta.encode_to_vec()).await;
@@ -335,10 +338,6 @@ impl Node for NodeService {
         let installed = group.raft.install_full_snapshot(vote, RaftSnapshot { meta, snapshot: file }).await;
         tracing::info!(group = group_name(group.group_id), index, seq, "installed snapshot from leader");
         Ok(Response::new(wire::SnapshotReply { vote: Some(encode_vote(&installed.map_err(internal_error)?.vote)) }))
-    }
-
-    async fn propose(&self, request: Request<wire::ProposeRequest>) -> Result<Response<wire::ProposeReply>, Status> {
-        Ok(Response::new(serve_proposal(&self.leader_service, request.into_inner()).await))
     }
 
     // Despite its historical name, this RPC waits until a retained message of this node has been delivered.
@@ -365,10 +364,6 @@ impl Node for NodeService {
         let (sender, replies) = mpsc::channel(RESPONSE_BUFFER_SIZE);
         spawn_boxed(serve_follower(self.leader_service.clone(), request.into_inner(), sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(replies))))
-    }
-
-    async fn confirm(&self, request: Request<wire::ConfirmRequest>) -> Result<Response<wire::ConfirmReply>, Status> {
-        Ok(Response::new(serve_read_index(&self.leader_service, request.into_inner()).await))
     }
 
     type InboxStream = ResponseStream<wire::InboxChunk>;
@@ -418,9 +413,7 @@ impl Node for NodeService {
         request: Request<wire::EventsRequest>,
     ) -> Result<Response<ResponseStream<wire::EventsChunk>>, Status> {
         let wire::EventsRequest { after_seq, until_seq, to } = request.into_inner();
-        if to != 0 {
-            self.check_recipient(NodeId(to))?;
-        }
+        self.check_recipient(NodeId(to))?;
         let replica = self.replica.clone();
         let groups = self.groups.clone();
         let chunks = futures_util::stream::try_unfold(after_seq, move |after| {

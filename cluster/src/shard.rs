@@ -12,7 +12,6 @@ pub(crate) mod handoff;
 mod in_flight;
 pub(crate) mod inbox_lanes;
 mod inbox_stream;
-mod legacy;
 pub(crate) mod nonce;
 mod ordering;
 pub(crate) mod outbox;

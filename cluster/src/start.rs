@@ -1,6 +1,7 @@
 //! Starts a node: opens its storage, builds its components and spawns their background tasks.
 
 mod components;
+mod peer_versions;
 mod unavailable;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +12,6 @@ use std::sync::{Arc, Weak};
 
 use futures_util::future::BoxFuture;
 use rollcall_schema::ids::{GroupId, LogIndex, NodeEpoch, NodeId};
-use rollcall_state::roster::level;
 use rollcall_storage::{DataDir, RaftLog};
 use rollcall_util::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
@@ -81,11 +81,13 @@ use crate::transport::forward::direct::serve_direct_links;
 use crate::transport::forward::{InboundLinks, OutboundLinks};
 use crate::transport::identity::check_recipient_header;
 use crate::transport::log_once::LogOnce;
+use crate::transport::outdated::OLDEST_PEER_VERSION;
 use crate::transport::peers::{MAX_RPC_MESSAGE_BYTES, PeerConnections};
 use crate::transport::protocol;
 use crate::transport::rpc::node_server::NodeServer;
 use crate::transport::socket::{IncomingConnections, NodeSocket, accept};
 use components::{ClusterComponents, DiskComponents, with_components};
+use peer_versions::check_peer_versions;
 use unavailable::reject_requests;
 
 /// How many requests a peer may cancel before this node has accepted them. It is high so that a node that was paused
@@ -105,6 +107,11 @@ pub enum ClusterStartError {
     Group(#[from] RaftGroupError),
     #[error("cluster.tls: {0}")]
     Tls(#[from] NodeTlsError),
+    #[error(
+        "the node at {address} runs a version before {OLDEST_PEER_VERSION}, so nothing was changed: stop all nodes, or upgrade \
+         to {OLDEST_PEER_VERSION} first"
+    )]
+    OutdatedPeer { address: String },
 }
 
 /// A node that has opened its data, but has not joined its cluster or served another node yet. The broker is built on
@@ -137,9 +144,16 @@ impl Cluster {
     async fn bind_and_open(config: ClusterNodeConfig) -> Result<OpenedCluster, ClusterStartError> {
         let listener = bind(&config)?;
         let tls = config.tls.as_ref().map(NodeTlsContext::load).transpose()?;
-        let stored = StoredData::classify(&config)?;
         let mut connections = accept(listener, tls.clone(), config.rpc_timeout, &config.supervisor);
-        let stored = replace_unusable_data(&config, tls.clone(), &mut connections, stored).await?;
+        let peers = PeerConnections::new(&config, tls.clone());
+        // Peers that start at the same time must not wait for this node's response.
+        tokio::select! {
+            biased;
+            checked = Box::pin(check_peer_versions(&config, &peers)) => checked?,
+            never = reject_requests(&mut connections, peers.callers()) => match never {},
+        }
+        let stored = StoredData::classify(&config)?;
+        let stored = replace_unusable_data(&config, peers, &mut connections, stored).await?;
         let disk = match stored {
             StoredData::New(disk) => {
                 tracing::info!(path = %config.data_dir.display(), "initialized a new data directory");
@@ -392,11 +406,10 @@ fn build_node_service(
 /// Sets data aside that the node must not serve, once its cluster can replace it. Returns what is stored then.
 async fn replace_unusable_data(
     config: &ClusterNodeConfig,
-    tls: Option<Arc<NodeTlsContext>>,
+    peers: PeerConnections,
     connections: &mut IncomingConnections,
     stored: StoredData,
 ) -> Result<StoredData, DiskError> {
-    let peers = PeerConnections::new(config, tls);
     let callers = peers.callers();
     let replacing: BoxFuture<'_, Result<(), DiskError>> = match stored {
         StoredData::Repairable { data_dir, cause } => {
@@ -444,8 +457,7 @@ fn record_damage_found_at_startup(
 
 /// Starts a repair if the log may have been truncated unnoticed. Call it after the roster's log has been replayed.
 fn record_missing_end_mark(groups: &RaftGroups, had_end_mark: bool, replica: &RosterReplica) {
-    // Every version that supports this level writes the end mark.
-    if !had_end_mark && replica.roster().level() >= level::SHARED_QUEUES {
+    if !had_end_mark && replica.roster().implies_log_end_mark() {
         groups.damage().record_damage(REPLICATED_DATA_LABEL, "raft-log/end is missing, so the log may be incomplete");
         groups.vote_guard().begin_repair();
     }
@@ -518,7 +530,7 @@ fn spawn_liveness_tasks(node: &ClusterComponents, barrier: watch::Sender<LogInde
     let stopping = stop_on_failure(supervisor.clone(), replica.clone(), groups.clone(), leases.clone());
     supervisor.spawn("stop on failure", stopping);
     let lease_renewer = with_components!(node, LeaseRenewer {
-        config, replica, leader_service, peers, leases, peer_monitor;
+        config, replica, leader_service, peers, leases;
         links: groups.links().clone(),
         disk_health: node.disk_health.subscribe(),
         barrier,

@@ -8,6 +8,7 @@ pub mod forward;
 pub(crate) mod handshake_limiter;
 pub(crate) mod identity;
 pub(crate) mod log_once;
+pub(crate) mod outdated;
 pub(crate) mod peer_stream;
 pub(crate) mod peers;
 pub(crate) mod protocol;

@@ -4,7 +4,6 @@
 mod contents;
 mod discard;
 mod error;
-mod format;
 mod former_cluster;
 mod marker;
 mod meta;
@@ -21,9 +20,8 @@ pub use contents::{data_dir_bytes, data_dir_fingerprint, data_entries, is_data_d
 pub use discard::{discard_if_relocated, record_location};
 use discard::{empty_if_discarded, mark_discarded};
 pub use error::{DataDirError, DataDirIdentity};
-pub use format::DataFormat;
 pub use former_cluster::FormerCluster;
-use meta::{DataDirMeta, INITIAL_FORMAT};
+use meta::{CURRENT_FORMAT, DataDirMeta};
 pub use repair::RepairMarker;
 
 const LOCK_FILE: &str = "lock";
@@ -37,7 +35,6 @@ const BODY_INDEX_DIR: &str = "body-index";
 pub struct DataDir {
     path: PathBuf,
     node_id: u64,
-    format: DataFormat,
     created: bool,
     was_meta_corrected: bool,
     _lock: File,
@@ -61,7 +58,7 @@ impl DataDir {
         empty_if_discarded(path).map_err(io_error)?;
         let meta_path = path.join(META_FILE);
         let mut was_meta_corrected = false;
-        let (node_id, format, created) = match std::fs::read(&meta_path) {
+        let (node_id, created) = match std::fs::read(&meta_path) {
             Ok(bytes) => {
                 let meta = DataDirMeta::parse_correcting_one_bit(&meta_path, &bytes)?;
                 let node_id = check_identity(path, &meta, identity)?;
@@ -69,22 +66,21 @@ impl DataDir {
                 if was_meta_corrected {
                     write_meta(path, &meta).map_err(io_error)?;
                 }
-                (node_id, meta.format, false)
+                (node_id, false)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 // Another process may have filled the directory between the first check and the lock.
                 check_no_foreign_files(path)?;
                 write_meta(
                     path,
-                    &DataDirMeta { format: INITIAL_FORMAT, node_id: new_node_id, identity: identity.clone() },
+                    &DataDirMeta { format: CURRENT_FORMAT, node_id: new_node_id, identity: identity.clone() },
                 )
                 .map_err(io_error)?;
-                (new_node_id, INITIAL_FORMAT, true)
+                (new_node_id, true)
             }
             Err(source) => return Err(DataDirError::Io { path: meta_path, source }),
         };
-        let format = DataFormat::new(path, format);
-        Ok(DataDir { path: path.to_path_buf(), node_id, format, created, was_meta_corrected, _lock: lock })
+        Ok(DataDir { path: path.to_path_buf(), node_id, created, was_meta_corrected, _lock: lock })
     }
 
     /// Like [`DataDir::open`], but never initializes a directory.
@@ -117,15 +113,7 @@ impl DataDir {
         if path.join(META_FILE).try_exists().map_err(io_error)? {
             return Err(DataDirError::Occupied { path: path.to_path_buf() });
         }
-        let format = DataFormat::new(path, INITIAL_FORMAT);
-        Ok(DataDir {
-            path: path.to_path_buf(),
-            node_id: 0,
-            format,
-            created: true,
-            was_meta_corrected: false,
-            _lock: lock,
-        })
+        Ok(DataDir { path: path.to_path_buf(), node_id: 0, created: true, was_meta_corrected: false, _lock: lock })
     }
 
     /// Atomically rewrites the meta file with a new node id.
@@ -133,7 +121,7 @@ impl DataDir {
     /// # Errors
     /// If the disk fails. The directory then has either the old or the new id.
     pub fn change_node_id(&mut self, identity: &DataDirIdentity, node_id: u64) -> io::Result<()> {
-        write_meta(&self.path, &DataDirMeta { format: self.format.number(), node_id, identity: identity.clone() })?;
+        write_meta(&self.path, &DataDirMeta { format: CURRENT_FORMAT, node_id, identity: identity.clone() })?;
         self.node_id = node_id;
         Ok(())
     }
@@ -151,8 +139,22 @@ impl DataDir {
         self.node_id
     }
 
-    pub fn format(&self) -> &DataFormat {
-        &self.format
+    /// Returns whether `path` is a data directory of an earlier format. It changes nothing.
+    pub fn has_earlier_format(path: &Path) -> bool {
+        read_meta(path).is_ok_and(|meta| meta.format < CURRENT_FORMAT)
+    }
+
+    /// Durably records the current format, after which earlier versions refuse the directory. Call it before writing a
+    /// snapshot. No other file changes: each shard's snapshot is read in its own format until the next one replaces it.
+    ///
+    /// # Errors
+    /// If the disk fails. The meta file then has either format.
+    pub fn raise_format(&self) -> io::Result<()> {
+        let meta = read_meta(&self.path)?;
+        if meta.format < CURRENT_FORMAT {
+            write_meta(&self.path, &DataDirMeta { format: CURRENT_FORMAT, ..meta })?;
+        }
+        Ok(())
     }
 
     /// Returns whether this open initialized the directory.
@@ -198,8 +200,7 @@ impl DataDir {
         self.path.join("presence")
     }
 
-    /// Returns the directory of the [`BodyFileStore`](crate::BodyFileStore). Versions that know only format 1 empty it when
-    /// they start.
+    /// Returns the directory of the [`BodyFileStore`](crate::BodyFileStore).
     pub fn bodies_dir(&self) -> PathBuf {
         self.path.join("bodies")
     }
@@ -291,6 +292,11 @@ fn check_identity(path: &Path, meta: &DataDirMeta, identity: &DataDirIdentity) -
     Ok(meta.node_id)
 }
 
+fn read_meta(path: &Path) -> io::Result<DataDirMeta> {
+    let meta_path = path.join(META_FILE);
+    DataDirMeta::parse_correcting_one_bit(&meta_path, &std::fs::read(&meta_path)?).map_err(io::Error::other)
+}
+
 /// Replaces the meta file atomically and durably.
 fn write_meta(path: &Path, meta: &DataDirMeta) -> io::Result<()> {
     let mut file = DiskFile::create(&path.join(META_TMP_FILE))?;
@@ -374,16 +380,14 @@ mod tests {
     }
 
     #[test]
-    fn format_rises_only_on_request_and_stays() {
+    fn earlier_format_rises_only_on_request() {
         let tmp = tempfile::tempdir().unwrap();
-        let open = || DataDir::open(tmp.path(), &identity(), 7).unwrap();
-        drop(open());
-        let mut dir = open();
-        assert_eq!(dir.format().number(), 1);
-        dir.format().enable_body_files().unwrap();
-        dir.change_node_id(&identity(), 9).unwrap();
-        drop(dir);
-        assert_eq!(open().format().number(), 2);
+        write_meta(tmp.path(), &DataDirMeta { format: 1, node_id: 7, identity: identity() }).unwrap();
+        let dir = DataDir::open(tmp.path(), &identity(), 8).unwrap();
+        assert!(DataDir::has_earlier_format(tmp.path()));
+        dir.raise_format().unwrap();
+        let expected = DataDirMeta { format: CURRENT_FORMAT, node_id: 7, identity: identity() };
+        assert_eq!(read_meta(tmp.path()).unwrap(), expected);
     }
 
     #[test]

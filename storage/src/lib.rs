@@ -33,8 +33,8 @@ pub use body_files::{
     WritePace,
 };
 pub use data_dir::{
-    DataDir, DataDirError, DataDirIdentity, DataFormat, FormerCluster, RepairMarker, data_dir_bytes,
-    data_dir_fingerprint, data_entries, discard_if_relocated, is_data_dir_empty, node_entries, record_location,
+    DataDir, DataDirError, DataDirIdentity, FormerCluster, RepairMarker, data_dir_bytes, data_dir_fingerprint,
+    data_entries, discard_if_relocated, is_data_dir_empty, node_entries, record_location,
 };
 pub use disk::is_unreadable_content;
 pub use disk_space::{DiskReserve, DiskSpace};

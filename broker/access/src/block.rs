@@ -1,7 +1,6 @@
 //! Block rules, which ban clients by client id, username or address regardless of any policy.
 
 use rollcall_proto::tenant::InvalidTenantName;
-use rollcall_state::roster::level::{MIGRATION, TENANTS};
 use rollcall_util::addresses::{AddressMatcher, InvalidAddressMatcher};
 use rollcall_util::glob;
 use serde::{Deserialize, Serialize};
@@ -59,11 +58,6 @@ impl BlockRule {
             literal: false,
             expires_at: None,
         })
-    }
-
-    /// Returns the feature level that nodes need to read this rule, or `None` if all versions can.
-    pub fn required_level(&self) -> Option<u32> {
-        self.tenant.as_ref().map(|_| TENANTS).or(self.literal.then_some(MIGRATION))
     }
 
     /// Validates the rule.

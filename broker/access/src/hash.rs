@@ -12,7 +12,6 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use pbkdf2::pbkdf2_hmac;
 use ring::hmac;
-use rollcall_state::roster::level::{FRAMEWORK_HASHES, MIGRATION};
 use sha2::Digest as _;
 use subtle::ConstantTimeEq as _;
 
@@ -25,8 +24,6 @@ const MAX_ARGON2_PASSES: u32 = 16;
 const BCRYPT_COSTS: RangeInclusive<u32> = 4..=14;
 /// The limit for the iterations of all output blocks together.
 const MAX_PBKDF2_ITERATIONS: u32 = 3_000_000;
-/// The same for nodes below the feature level `FRAMEWORK_HASHES`.
-const FORMER_MAX_PBKDF2_ITERATIONS: u32 = 1_000_000;
 /// The limit for the memory of all parallel passes together.
 const MAX_SCRYPT_MEMORY_MIB: u128 = 256;
 /// The allowed output lengths. A shorter hash would also match wrong passwords.
@@ -149,17 +146,6 @@ pub fn check(text: &str) -> Result<(), HashError> {
 /// Converts the hash of a web framework to the notation in which it is stored. Other text stays as it is.
 pub(super) fn normalize(text: &str) -> String {
     frameworks::convert(text).unwrap_or_else(|| text.to_owned())
-}
-
-/// Returns the feature level from which all nodes can verify the hash, unless they always could.
-pub(super) fn required_level(text: &str) -> Option<u32> {
-    let is_from_broker = match parse(text) {
-        Ok(ParsedHash::Salted { function, salt_scheme: SaltScheme::Pbkdf2(iterations), hash, .. }) => {
-            iterations <= FORMER_MAX_PBKDF2_ITERATIONS / hash.len().div_ceil(function.bytes) as u32
-        }
-        parsed => matches!(parsed, Ok(ParsedHash::Salted { .. })) || algorithm(text) == "bcrypt",
-    };
-    (!is_argon2id(text)).then_some(if is_from_broker { MIGRATION } else { FRAMEWORK_HASHES })
 }
 
 /// Returns whether `text` starts like a hash, even a damaged one, as opposed to a plain password.

@@ -11,8 +11,6 @@ use std::sync::Arc;
 
 use rollcall_proto::tenant::InvalidTenantName;
 use rollcall_proto::topic::{self, TopicError};
-use rollcall_state::roster::level::TENANTS;
-use rollcall_state::roster::level::{LISTENER_POLICIES, MIGRATION};
 use rollcall_util::addresses::{AddressMatcher, InvalidAddressMatcher};
 use rollcall_util::template::{Segment, segments};
 use serde::{Deserialize, Serialize};
@@ -189,25 +187,6 @@ impl Policy {
     #[must_use]
     pub fn on_listeners(self, listeners: Vec<String>) -> Self {
         Policy { listeners, ..self }
-    }
-
-    /// Returns the feature level that nodes need to read this policy, or `None` if all versions can.
-    pub fn required_level(&self) -> Option<u32> {
-        if self.tenant.is_some() {
-            return Some(TENANTS);
-        }
-        if !self.listeners.is_empty() {
-            return Some(LISTENER_POLICIES);
-        }
-        self.needs_migration_level().then_some(MIGRATION)
-    }
-
-    fn needs_migration_level(&self) -> bool {
-        self.literal
-            || self.anonymous.is_some()
-            || self.matching.is_some()
-            || self.actions.contains(&PolicyAction::Receive)
-            || self.resources.iter().any(|resource| resource.contains(ESCAPED_DOLLAR))
     }
 
     /// Validates the policy.

@@ -224,9 +224,7 @@ impl From<EnableTenantsError> for Problem {
     fn from(cause: EnableTenantsError) -> Self {
         match cause {
             EnableTenantsError::Unavailable(cause) => cause.into(),
-            EnableTenantsError::UpgradeNotFinalized
-            | EnableTenantsError::Session(_)
-            | EnableTenantsError::Retained(_) => Self::conflict(cause.to_string()),
+            EnableTenantsError::Session(_) | EnableTenantsError::Retained(_) => Self::conflict(cause.to_string()),
         }
     }
 }

@@ -63,12 +63,9 @@ pub(super) async fn publish_mqtt_message(
 
 /// Takes the delay out of a topic `$delayed/SECONDS/TOPIC`, if this node delays such messages.
 pub(super) fn with_requested_delay(router: &Router, message: Arc<Message>) -> Result<InternalPublish, Problem> {
-    router.prepare_with_delay(Arc::unwrap_or_clone(message)).map_err(|error| match error {
-        DelayError::UpgradeNotFinalized => Problem::unavailable(error),
-        DelayError::InvalidTopic(_) | DelayError::TooLong | DelayError::DirectMessage => {
-            Problem::invalid(format!("topic: {error}"))
-        }
-    })
+    router
+        .prepare_with_delay(Arc::unwrap_or_clone(message))
+        .map_err(|error| Problem::invalid(format!("topic: {error}")))
 }
 
 /// Publishes a message, to `client_id` alone if given, and waits until it is as durable as a PUBACK promises.

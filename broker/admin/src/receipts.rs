@@ -46,7 +46,7 @@ pub(crate) async fn set_receipt_settings(
 ) -> Result<(SaveOutcome, Json<ReceiptSettings>), Problem> {
     let cluster = services.cluster.get()?;
     let topics = RECEIPT_RESOURCE.validate(&services, RECEIPT_TOPICS_ENTRY, json!(settings.topics)).await?;
-    // It is stored only once it is used, because it needs a higher feature level. It goes first, so that a refusal changes nothing.
+    // This goes first, so that a refusal changes nothing.
     let is_switched = settings.clean_sessions != has_clean_session_receipts(&cluster.roster());
     if is_switched {
         RECEIPT_RESOURCE.put(&services, CLEAN_SESSION_RECEIPTS_ENTRY, json!(settings.clean_sessions)).await?;

@@ -23,7 +23,6 @@ use rollcall_access::registry::tenant_of_entry;
 use rollcall_cluster::Cluster;
 use rollcall_schema::roster::SetRegistryEntry;
 use rollcall_state::roster::Roster;
-use rollcall_state::roster::level::upgrade_advice;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
@@ -159,11 +158,4 @@ pub async fn write_entries(
 pub(super) async fn remove_entry(cluster: &Cluster, section: &str, name: &str) -> Result<StatusCode, Problem> {
     let existed = write_entry(cluster, section, name, None).await?;
     if existed { Ok(StatusCode::NO_CONTENT) } else { Err(entry_not_found(section, name)) }
-}
-
-/// Fails with 409 unless the cluster reaches this feature level after a short wait.
-pub(crate) async fn require_cluster_feature_level(cluster: &Cluster, level: u32) -> Result<(), Problem> {
-    let is_reached = cluster.wait_for_feature_level(level).await;
-    let reason = format!("this needs feature level {level}: {}", upgrade_advice(level));
-    if is_reached { Ok(()) } else { Err(Problem::conflict(reason)) }
 }

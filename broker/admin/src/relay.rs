@@ -40,7 +40,7 @@ pub(super) async fn forward_get_to_node(
     let cluster = relay.cluster.get()?;
     let relayed = cluster.members().relay(node, path_and_query).await.map_err(|error| match error {
         RelayError::UnknownNode => Problem::not_found("there is no such node; see /api/v1/nodes"),
-        RelayError::Unsupported | RelayError::Unreachable(_) => {
+        RelayError::Unreachable(_) => {
             let name = cluster.roster().nodes().get(node).map(|node| node.name.clone()).unwrap_or_default();
             Problem::unavailable(format!("only {name} can answer this. {error}"))
         }

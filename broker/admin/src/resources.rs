@@ -24,11 +24,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rollcall_access::certificate::kept_lists::keep_list;
 use rollcall_access::client::{ClientDefinition, client_key};
-use rollcall_access::registry::{parse_value, tenant_of_entry};
+use rollcall_access::registry::tenant_of_entry;
 use rollcall_access::space::{ClientGroup, PermissionBinding, TopicSpace};
 use rollcall_access::{
-    Account, BLOCK_RULES_SECTION, BlockRule, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION, CLIENTS_SECTION,
-    MAX_NAME_CHARS, PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy, TOPIC_SPACES_SECTION, USERS_SECTION,
+    BLOCK_RULES_SECTION, BlockRule, CA_CERTIFICATES_SECTION, CLIENT_GROUPS_SECTION, CLIENTS_SECTION, MAX_NAME_CHARS,
+    PERMISSION_BINDINGS_SECTION, POLICIES_SECTION, Policy, TOPIC_SPACES_SECTION, USERS_SECTION,
 };
 use rollcall_api::cluster::ConnectionLimitsBody;
 use rollcall_api::messages::ReceiptSettings;
@@ -39,9 +39,9 @@ use rollcall_schema::roster::SetRegistryEntry;
 use rollcall_sinks::SINKS_SECTION;
 use rollcall_sinks::definition::SinkDefinition;
 use rollcall_state::receipts::{RECEIPT_TOPICS_ENTRY, RECEIPTS_SECTION};
-use rollcall_state::roster::presence::{PRESENCE_GROUPS_SECTION, PresenceGroupEntry};
-use rollcall_state::roster::{Roster, level};
-use rollcall_state::shared_group::{SHARED_GROUPS_SECTION, SharedGroupEntry};
+use rollcall_state::roster::Roster;
+use rollcall_state::roster::presence::PRESENCE_GROUPS_SECTION;
+use rollcall_state::shared_group::SHARED_GROUPS_SECTION;
 use rollcall_state::tenants::TENANTS_SECTION;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -118,8 +118,6 @@ pub(crate) struct Resource {
     pub build: fn(EntryContext<'_>, Value) -> BuildResult,
     /// Whether `build` is slow, and does not read the roster. Its result is then reused while the stored value stays.
     pub is_build_cached: bool,
-    /// Returns the feature level that nodes need to read a value, unless all can.
-    pub required_level: fn(&Bytes) -> Option<u32>,
     /// Returns whether a value needs tenants to be switched on.
     pub uses_tenants: fn(&Bytes) -> bool,
     /// Returns the likely mistakes of a valid, redacted definition.
@@ -167,7 +165,6 @@ impl Resource {
             read,
             build,
             is_build_cached: false,
-            required_level: |_| None,
             uses_tenants: |_| false,
             warnings: |_, _| Vec::new(),
             check_declared: |_, _| Ok(()),
@@ -247,7 +244,6 @@ pub(crate) static TENANT_RESOURCE: Resource = Resource {
 };
 
 pub(crate) static POLICY_RESOURCE: Resource = Resource {
-    required_level: |value| parse_value::<Policy>(value)?.required_level(),
     uses_tenants: |value| tenant_of_entry(value).is_some(),
     warnings: conversions::warn_about_policy,
     blank_value: |field, policy| match field {
@@ -259,7 +255,6 @@ pub(crate) static POLICY_RESOURCE: Resource = Resource {
 };
 
 pub(crate) static BLOCK_RULES: Resource = Resource {
-    required_level: |value| parse_value::<BlockRule>(value)?.required_level(),
     uses_tenants: |value| tenant_of_entry(value).is_some(),
     warnings: |_, rule| Vec::from_iter(conversions::describe_expiry_in_seconds(rule)),
     check_declared: conversions::check_expiry,
@@ -320,7 +315,6 @@ pub(crate) static USER_RESOURCE: Resource = Resource {
     kept_fields: &["tenant"],
     writes_for_removal: users::writes_for_removed_user,
     uses_tenants: |value| tenant_of_entry(value).is_some(),
-    required_level: |value| parse_value::<Account>(value)?.required_level(),
     warnings: |context, _| Vec::from_iter(users_file_warning(&context.services.access, context.name)),
     blank_value: conversions::blank_value_of_user,
     secret_fields: &["password", "password_hash"],
@@ -329,10 +323,6 @@ pub(crate) static USER_RESOURCE: Resource = Resource {
 
 pub(crate) static PRESENCE_GROUPS: Resource = Resource {
     max_entries: MAX_GROUPS,
-    required_level: |value| {
-        let has_rate = parse_value::<PresenceGroupEntry>(value).is_some_and(|entry| entry.publish_rate.is_some());
-        Some(if has_rate { level::GROUP_PUBLISH_RATES } else { level::PRESENCE })
-    },
     warnings: conversions::warn_about_missing_references,
     blank_value: |field, _| match field {
         "grace" | "max_connections" | "publish_rate" => BlankValue::Default,
@@ -348,10 +338,6 @@ pub(crate) static PRESENCE_GROUPS: Resource = Resource {
 
 pub(crate) static SHARED_GROUPS: Resource = Resource {
     max_entries: MAX_DECLARED_GROUPS,
-    required_level: |value| {
-        let needs_accounting = parse_value::<SharedGroupEntry>(value)?.needs_accounting();
-        Some(if needs_accounting { level::GROUP_ACCOUNTING } else { level::SHARED_QUEUES })
-    },
     uses_tenants: |value| tenant_of_entry(value).is_some(),
     registry_name: shared_groups::registry_name,
     blank_value: |field, _| if field == "tenant" { BlankValue::Refused } else { BlankValue::Default },
@@ -374,9 +360,6 @@ pub(crate) static SINK_RESOURCE: Resource = Resource {
 pub(crate) static RECEIPT_RESOURCE: Resource = Resource {
     is_settings: true,
     is_union: |name| name == RECEIPT_TOPICS_ENTRY,
-    required_level: |value| {
-        Some(if parse_value::<bool>(value).is_some() { level::LIVE_RECEIPTS } else { level::RECEIPTS })
-    },
     ..Resource::new::<ReceiptSettings>(
         "receipts",
         RECEIPTS_SECTION,

@@ -28,7 +28,6 @@ error_responses! {
     NotFound = (404, "The resource that the path names does not exist");
     ConcurrentChange = (409, "The entry was changed concurrently; try again");
     StateConflict = (409, "The cluster rejects the change in its current state");
-    UpgradeRequired = (409, "A node runs an earlier version that does not support this; upgrade it first");
     HistoryGone = (410, "The time is before the oldest one in the presence history");
     BodyTooLarge = (413, "The request body is too large");
     BodyNotJson = (415, "The request body was not sent as application/json");

@@ -110,8 +110,7 @@ pub(super) async fn clear_matching(
     let mut after = None;
     loop {
         let page = read_retained_page_across_shards(cluster, filter, after.as_deref(), paging::MAX_PAGE_SIZE).await?;
-        let readable = page.messages.iter().map(|message| message.topic.to_string());
-        let topics: Vec<String> = readable.chain(page.lost_topics).collect();
+        let topics: Vec<String> = page.messages.iter().map(|message| message.topic.to_string()).collect();
         for batch in topics.chunks(MAX_CONCURRENT_CLEARS) {
             let clearing = batch.iter().map(|topic| {
                 let empty = Message::from_server(TopicNameBuf::from_validated(topic.as_str()), "", QoS::AtLeastOnce);
@@ -155,15 +154,11 @@ mod tests {
         let message = |topic: &&str| {
             Arc::new(Message::from_server(TopicNameBuf::from_validated((*topic).to_owned()), "", QoS::AtMostOnce))
         };
-        RetainedMessagePage {
-            messages: topics.iter().map(message).collect(),
-            lost_topics: Vec::new(),
-            next: next.map(Into::into),
-        }
+        RetainedMessagePage { messages: topics.iter().map(message).collect(), next: next.map(Into::into) }
     }
 
     fn merged_topics_and_cursor(pages: Vec<RetainedMessagePage>, limit: usize) -> (Vec<String>, Option<String>) {
-        let RetainedMessagePage { messages, next, .. } = RetainedMessagePage::merge(pages, limit);
+        let RetainedMessagePage { messages, next } = RetainedMessagePage::merge(pages, limit);
         (messages.iter().map(|message| message.topic.to_string()).collect(), next)
     }
 

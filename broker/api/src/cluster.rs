@@ -20,7 +20,7 @@ pub struct ClusterStatusView {
     pub seq: u64,
     /// The time of the last change, in milliseconds since the Unix epoch.
     pub time: u64,
-    /// The feature level of the cluster. It rises once all nodes support a higher one, and above 15 once that is finalized.
+    /// The feature level of the cluster. It rises once all nodes support a higher one and that is finalized.
     pub level: u32,
     /// What keeps the cluster below the feature level of the responding node's version. Null if it has that level.
     pub upgrade: Option<PendingUpgradeView>,

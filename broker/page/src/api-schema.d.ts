@@ -5894,7 +5894,7 @@ export interface components {
             health: components["schemas"]["Condition"];
             /**
              * Format: int32
-             * @description The feature level of the cluster. It rises once all nodes support a higher one, and above 15 once that is finalized.
+             * @description The feature level of the cluster. It rises once all nodes support a higher one and that is finalized.
              */
             level: number;
             /**
@@ -7804,8 +7804,7 @@ export interface components {
             last_error?: string | null;
             matches?: null | components["schemas"]["ConditionCounts"];
             /**
-             * @description The node that serves the sink. Omitted for type `pull`, and while a node runs an older version, in which case
-             *     the leader serves all sinks.
+             * @description The node that serves the sink. Omitted for type `pull`.
              */
             node?: string | null;
             position: components["schemas"]["Position"];
@@ -8791,8 +8790,7 @@ export interface components {
             last_error?: string | null;
             matches?: null | components["schemas"]["ConditionCounts"];
             /**
-             * @description The node that serves the sink. Omitted for type `pull`, and while a node runs an older version, in which case
-             *     the leader serves all sinks.
+             * @description The node that serves the sink. Omitted for type `pull`.
              */
             node?: string | null;
             position: components["schemas"]["Position"];

@@ -9,11 +9,9 @@ use parking_lot::RwLock;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::digest::{SHA256, digest};
 use rollcall_config::{self as config, SecretString};
-use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_util::text;
 
 use super::definition::{REDACTED_PLACEHOLDER, SinkDefinition};
-use super::legacy;
 
 /// The prefix that marks an encrypted value.
 const CIPHERTEXT_PREFIX: &str = "sealed:";
@@ -141,19 +139,19 @@ impl SecretCipher {
 
     /// Returns whether the sink's secrets could not be decrypted without the previous key.
     pub(crate) fn needs_previous_key(&self, sink: &SinkDefinition) -> bool {
-        any_secret(sink, MAX_SUPPORTED_LEVEL, |text| self.0.read().decrypt_outdated(text).is_some())
+        any_secret(sink, |text| self.0.read().decrypt_outdated(text).is_some())
     }
 
-    /// Returns whether [`Self::encrypt`] would change the sink. `level` is the cluster's feature level.
-    pub fn needs_encryption(&self, sink: &SinkDefinition, level: u32) -> bool {
-        any_secret(sink, level, |text| self.0.read().text_to_encrypt(text).is_some())
+    /// Returns whether [`Self::encrypt`] would change the sink.
+    pub fn needs_encryption(&self, sink: &SinkDefinition) -> bool {
+        any_secret(sink, |text| self.0.read().text_to_encrypt(text).is_some())
     }
 
-    /// Encrypts the sink's secrets, if there is a key and all nodes at feature level `level` can read them.
-    pub fn encrypt(&self, mut sink: SinkDefinition, level: u32) -> SinkDefinition {
+    /// Encrypts the sink's secrets, if there is a key.
+    pub fn encrypt(&self, mut sink: SinkDefinition) -> SinkDefinition {
         let keys = self.0.read();
         let Some(key) = keys.encryption_key() else { return sink };
-        let _ = for_each_secret(&mut sink, level, |text| {
+        let _ = for_each_secret(&mut sink, |text| {
             let Some(mut bytes) = keys.text_to_encrypt(text).map(String::into_bytes) else { return Ok(()) };
             let nonce: [u8; NONCE_LEN] = rand::random();
             let sealed =
@@ -173,7 +171,7 @@ impl SecretCipher {
     /// Fails if they were encrypted with another key.
     pub fn decrypt(&self, mut sink: SinkDefinition) -> Result<SinkDefinition, DecryptionError> {
         let keys = self.0.read();
-        for_each_secret(&mut sink, MAX_SUPPORTED_LEVEL, |text| {
+        for_each_secret(&mut sink, |text| {
             if text.starts_with(CIPHERTEXT_PREFIX) {
                 *text = keys
                     .current
@@ -200,28 +198,23 @@ impl SecretCipher {
     }
 }
 
-fn any_secret(sink: &SinkDefinition, level: u32, predicate: impl Fn(&str) -> bool) -> bool {
+fn any_secret(sink: &SinkDefinition, predicate: impl Fn(&str) -> bool) -> bool {
     let mut is_found = false;
-    let _ = for_each_secret(&mut sink.clone(), level, |text| {
+    let _ = for_each_secret(&mut sink.clone(), |text| {
         is_found |= predicate(text);
         Ok(())
     });
     is_found
 }
 
-/// Calls `change` for each secret that nodes at feature level `level` can decrypt: header values, the secret, the
-/// certificate key, and URLs that contain secrets.
+/// Calls `change` for each secret: header values, the secret, the certificate key, and URLs that contain secrets.
 fn for_each_secret(
     sink: &mut SinkDefinition,
-    level: u32,
     mut change: impl FnMut(&mut String) -> Result<(), DecryptionError>,
 ) -> Result<(), DecryptionError> {
-    if legacy::needs_plaintext_secrets(level) {
-        return Ok(());
-    }
-    for (field, url) in sink.urls_mut() {
+    for (_, url) in sink.urls_mut() {
         let is_secret = url.has_secrets() || url.expose().starts_with(CIPHERTEXT_PREFIX);
-        if is_secret && !legacy::needs_plaintext_url(field, level) {
+        if is_secret {
             change(url.expose_mut())?;
         }
     }
@@ -230,7 +223,6 @@ fn for_each_secret(
 
 #[cfg(test)]
 mod tests {
-    use rollcall_state::roster::level::ORDERED_TAKEOVER;
 
     use super::*;
 
@@ -243,13 +235,13 @@ mod tests {
         let rotating = with_key("new");
         rotating.0.write().previous = SecretKey::derive("old");
         let sink = SinkDefinition { secret: Some("hush".into()), ..SinkDefinition::default() };
-        let stored = rotating.encrypt(sink.clone(), ORDERED_TAKEOVER);
+        let stored = rotating.encrypt(sink.clone());
         assert_eq!(with_key("old").decrypt(stored.clone()).unwrap(), sink);
-        assert!(rotating.needs_previous_key(&stored) && !rotating.needs_encryption(&stored, ORDERED_TAKEOVER));
+        assert!(rotating.needs_previous_key(&stored) && !rotating.needs_encryption(&stored));
 
         rotating.set_agreed_key_id(rotating.current_key_id());
-        assert!(rotating.needs_encryption(&stored, ORDERED_TAKEOVER));
-        assert_eq!(with_key("new").decrypt(rotating.encrypt(stored, ORDERED_TAKEOVER)).unwrap(), sink);
+        assert!(rotating.needs_encryption(&stored));
+        assert_eq!(with_key("new").decrypt(rotating.encrypt(stored)).unwrap(), sink);
     }
 
     #[test]
@@ -257,7 +249,7 @@ mod tests {
         let text =
             r#"{"type":"webhook","url":"https://a/b?code=1","secret":"hush","headers":{"authorization":"Bearer 1"}}"#;
         let sink: SinkDefinition = serde_json::from_str(text).expect("invalid sink definition");
-        let encrypted = with_key("one").encrypt(sink.clone(), ORDERED_TAKEOVER);
+        let encrypted = with_key("one").encrypt(sink.clone());
         let stored = serde_json::to_string(&encrypted).expect("JSON conversion failed");
         assert!(!["code=1", "hush", "Bearer"].iter().any(|secret| stored.contains(secret)), "{stored}");
         assert_eq!(with_key("one").decrypt(encrypted.clone()).expect("failed to decrypt"), sink);
@@ -265,11 +257,7 @@ mod tests {
             with_key("other").decrypt(encrypted.clone()).is_err()
                 && SecretCipher::default().decrypt(encrypted.clone()).is_err()
         );
-        assert!(
-            with_key("one").needs_encryption(&sink, ORDERED_TAKEOVER)
-                && !with_key("one").needs_encryption(&encrypted, ORDERED_TAKEOVER)
-        );
-        assert_eq!(with_key("one").encrypt(sink.clone(), ORDERED_TAKEOVER - 1), sink, "some node cannot read it yet");
-        assert_eq!(SecretCipher::default().encrypt(sink.clone(), ORDERED_TAKEOVER), sink);
+        assert!(with_key("one").needs_encryption(&sink) && !with_key("one").needs_encryption(&encrypted));
+        assert_eq!(SecretCipher::default().encrypt(sink.clone()), sink);
     }
 }

@@ -33,8 +33,8 @@ struct StoredSinkEntry {
     revision: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     paused: bool,
-    /// Only for the type `pull`: whether the sink is enabled. Older versions do not know this type. They ignore this
-    /// field and see a disabled file sink.
+    /// Only for the type `pull`: whether the sink is enabled. The rest of such an entry is stored as a disabled
+    /// file sink.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pull: Option<bool>,
     /// The fields whose URL has a secret path.
@@ -143,9 +143,9 @@ impl SinkEntry {
         (!is_same).then(|| before.with_definition(definition))
     }
 
-    /// Serializes the entry with its secrets encrypted. `level` is the cluster's feature level.
-    pub fn to_value(&self, cipher: &SecretCipher, level: u32) -> Option<Bytes> {
-        let encrypted = self.with_definition(cipher.encrypt(self.definition.clone(), level));
+    /// Serializes the entry with its secrets encrypted.
+    pub fn to_value(&self, cipher: &SecretCipher) -> Option<Bytes> {
+        let encrypted = self.with_definition(cipher.encrypt(self.definition.clone()));
         // Serializing plain strings and numbers cannot fail.
         serde_json::to_vec(&encrypted).ok().map(Into::into)
     }

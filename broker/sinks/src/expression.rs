@@ -124,8 +124,6 @@ pub struct Expression {
     variables: UsedVariables,
     /// The steps of its operators and literals, which every evaluation is charged.
     base_steps: usize,
-    /// Whether it calls a function that 0.2.0 lacks.
-    pub has_extended_functions: bool,
 }
 
 impl Expression {

@@ -7,7 +7,7 @@
 //!
 //! - `definition`: a sink's flat JSON, from the API, the `sinks_file` or the configuration (`config_sync`); `sink`: its
 //!   parsed form, with an enum of the types; `entry`: how it is stored; `cipher`: encrypts its secrets, with
-//!   `key_rotation`; `legacy`: what differs while nodes run older versions
+//!   `key_rotation`
 //! - `manager`: stores and runs sinks; `placement`: assigns them to nodes; `setup`: assembles one; `progress`: reports
 //!   on it; `drain`: finds what removing it would lose
 //! - `worker`: serves one sink, using its `queue` (what to send when) and its `journal` (state in the registry);
@@ -40,7 +40,6 @@ pub mod journal;
 pub mod kafka;
 pub mod key_rotation;
 mod late_records;
-mod legacy;
 mod local_publisher;
 mod log;
 mod manager;

@@ -16,7 +16,6 @@ use rollcall_core::node::BrokerNode;
 use rollcall_core::plugin::StatusFormat;
 use rollcall_proto::message::Message;
 use rollcall_state::roster::Roster;
-use rollcall_state::roster::level::{BRIDGES, upgrade_advice};
 use rollcall_util::clock::wall_ms;
 use rollcall_util::retry::wait_until;
 use rollcall_util::watch::WatchExt as _;
@@ -31,7 +30,6 @@ use super::cipher::SecretCipher;
 use super::definition::SinkDefinition;
 use super::entry::{SINKS_SECTION, SinkEntry};
 use super::journal::SinkJournal;
-use super::messages::is_subscribed;
 use super::placement::{self, SinkDuty};
 use super::progress::{self, StallDetector};
 use super::setup::{InvalidSinkError, SinkFactory, SinkTestError};
@@ -135,31 +133,12 @@ impl SinkManager {
         })
     }
 
-    /// Checks that all nodes run a version that supports bridges.
-    ///
-    /// # Errors
-    /// Fails with a conflict while any node runs an older version.
-    pub async fn require_bridge_support(&self) -> Result<(), OperationError> {
-        self.require_level(BRIDGES).await
-    }
-
-    async fn require_level(&self, level: u32) -> Result<(), OperationError> {
-        let older = || {
-            OperationError::Rejected(format!(
-                "a node of an earlier version does not know this yet: {}",
-                upgrade_advice(level)
-            ))
-        };
-        self.factory.cluster.wait_for_feature_level(level).await.then_some(()).ok_or_else(older)
-    }
-
     /// Encrypts and writes a sink's entry if the registry still has `before`. Returns whether an entry existed.
     async fn store_entry(&self, name: &str, before: Option<Bytes>, entry: &SinkEntry) -> Result<bool, OperationError> {
-        let level = self.factory.cluster.roster().level();
         self.factory
             .cluster
             .registry()
-            .compare_and_swap(SINKS_SECTION, name, before, entry.to_value(&self.cipher, level))
+            .compare_and_swap(SINKS_SECTION, name, before, entry.to_value(&self.cipher))
             .await
     }
 
@@ -189,7 +168,6 @@ impl SinkManager {
     async fn reconcile_tasks(self: Arc<Self>) {
         let mut tasks = BTreeMap::<String, SinkTask>::new();
         let mut ticker = self.factory.cluster.replica().ticker(RECONCILE_INTERVAL);
-        let mut known_level = 0;
         loop {
             // While there are sinks, this node may have to start or stop one at any time.
             let has_sinks = || placement::has_entries(&self.factory.cluster, SINKS_SECTION);
@@ -201,15 +179,10 @@ impl SinkManager {
             tasks.retain(|name, running| {
                 roster.registry().get(SINKS_SECTION, name).is_some() && !running.task.is_finished()
             });
-            let level = roster.level();
-            let has_level_risen = std::mem::replace(&mut known_level, level) < level;
             for (name, definition) in roster.registry().entries(SINKS_SECTION, None) {
                 let duty = placement::local_duty(&self.factory.cluster, &roster, name, definition);
                 if let Some(running) = tasks.get(name) {
-                    // The higher level may allow it to queue more messages, after a restart.
-                    let is_outdated = |entry: SinkEntry| !is_subscribed(&self.factory.cluster, name, entry.sink());
-                    let needs_restart = has_level_risen && parse_value(definition).is_some_and(is_outdated);
-                    if duty != SinkDuty::Serve || running.definition != definition || needs_restart {
+                    if duty != SinkDuty::Serve || running.definition != definition {
                         running.stop.send_replace(true);
                     }
                 } else if duty != SinkDuty::None {
@@ -261,8 +234,7 @@ impl SinkManager {
         stored: Bytes,
         entry: &SinkEntry,
     ) -> Result<bool, OperationError> {
-        let level = self.cluster().roster().level();
-        if !self.cipher.needs_encryption(entry.definition(), level) {
+        if !self.cipher.needs_encryption(entry.definition()) {
             return Ok(false);
         }
         self.store_entry(name, Some(stored), entry).await

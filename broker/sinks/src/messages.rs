@@ -18,7 +18,6 @@ use rollcall_schema::roster::{Claim, Subscription, SubscriptionOptions};
 use super::bridge::mapping::TopicMapping;
 use super::definition::SinkKind;
 use super::entry::SINKS_SECTION;
-use super::legacy;
 use super::sink::{Sink, SinkSettings};
 
 /// What precedes the name of a sink in its client id.
@@ -53,20 +52,18 @@ pub(crate) fn subscribed_filters(sink: &Sink) -> Vec<(String, QoS)> {
     }
 }
 
-fn desired_subscriptions(cluster: &Cluster, sink: &Sink) -> SubscriptionsByFilter {
+fn desired_subscriptions(sink: &Sink) -> SubscriptionsByFilter {
     let is_bridge = sink.kind() == SinkKind::Bridge;
-    let level = cluster.roster().level();
     let options = |qos| {
         let may_queue = qos > QoS::AtMostOnce;
-        let options = SubscriptionOptions {
+        SubscriptionOptions {
             qos: qos as u32,
             no_local: is_bridge,
             // A retained input or output is state, so its newest value must neither be lost nor overtaken.
             queues_qos0: may_queue && sink.republishes() && sink.retain,
             queues_retained_qos0: may_queue && (sink.has_rule() || is_bridge),
             ..SubscriptionOptions::default()
-        };
-        legacy::downgrade_subscription(options, level)
+        }
     };
     subscribed_filters(sink).into_iter().map(|(filter, qos)| (filter, options(qos))).collect()
 }
@@ -79,7 +76,7 @@ fn current_subscriptions(cluster: &Cluster, name: &str) -> SubscriptionsByFilter
 
 /// Returns whether the sink's session has exactly the subscriptions that its definition requires.
 pub fn is_subscribed(cluster: &Cluster, name: &str, sink: &Sink) -> bool {
-    current_subscriptions(cluster, name) == desired_subscriptions(cluster, sink)
+    current_subscriptions(cluster, name) == desired_subscriptions(sink)
 }
 
 /// Claims the sink's session, and updates its subscriptions to match the definition.
@@ -103,7 +100,7 @@ pub async fn open_session(
     };
     let (session, reader) = InternalSession::claim(cluster, router, limits, claim).await?;
     let reader = reader.ok_or(ClusterError::NodeNotUp)?;
-    let desired = desired_subscriptions(cluster, sink);
+    let desired = desired_subscriptions(sink);
     let current = current_subscriptions(cluster, name);
     // The claim has brought the roster up to date. An outdated definition must not undo the subscriptions of a newer one.
     let latest = cluster.roster().registry().get(SINKS_SECTION, name).cloned();

@@ -18,7 +18,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::entry::{SINKS_SECTION, SinkEntry};
-use super::legacy::leader_serves_all_sinks;
 
 /// The registry section with each sink's [`SinkAssignment`], by sink name.
 const ASSIGNMENTS_SECTION: &str = "sink-nodes";
@@ -69,10 +68,7 @@ pub fn local_duty(cluster: &Cluster, roster: &Roster, sink: &str, definition: &B
         Some(SinkAssignment { node, next: Some(_) }) if node == cluster.node_id().0 => return SinkDuty::HandOver,
         Some(assignment) => assignment.node == cluster.node_id().0,
         // The leader encrypts the secrets of sinks that have no worker.
-        None => {
-            cluster.status().leader_term().is_some()
-                && (leader_serves_all_sinks(roster.level()) || !has_worker(definition))
-        }
+        None => cluster.status().leader_term().is_some() && !has_worker(definition),
     };
     if is_local && cluster.lifecycle().readiness().is_ok() { SinkDuty::Serve } else { SinkDuty::None }
 }
@@ -115,7 +111,7 @@ pub async fn run(cluster: Cluster) {
             continue;
         }
         let roster: Roster = cluster.roster().clone();
-        if cluster.status().leader_term().is_none() || leader_serves_all_sinks(roster.level()) {
+        if cluster.status().leader_term().is_none() {
             planner.handovers.clear();
             continue;
         }

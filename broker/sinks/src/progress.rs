@@ -28,8 +28,7 @@ pub const LAGGING_AFTER_SECONDS: u64 = 60;
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Progress)]
 pub struct SinkProgress {
-    /// The node that serves the sink. Omitted for type `pull`, and while a node runs an older version, in which case
-    /// the leader serves all sinks.
+    /// The node that serves the sink. Omitted for type `pull`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     pub position: SinkPosition,

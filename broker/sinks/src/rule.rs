@@ -119,16 +119,6 @@ impl SinkRule {
         Ok(SinkRule { condition, for_each, transform, template_expressions, deletions: DeletionKind::of(sink) })
     }
 
-    /// Returns whether this rule of the sink uses anything that the first version with rules did not have.
-    pub fn is_extended(&self, sink: &Sink) -> bool {
-        let in_templates = self.template_expressions.values().map(|(_, expression)| expression);
-        let mut expressions = self.condition.iter().chain(&self.transform).chain(in_templates);
-        let has_topic_rest = |text: &str| RecordTemplate::new(text).is_ok_and(|template| template.has_topic_rest());
-        self.for_each.is_some()
-            || expressions.any(|expression| expression.has_extended_functions)
-            || sink.rule.templates.iter().any(|(_, text)| has_topic_rest(text))
-    }
-
     fn changes_records(&self) -> bool {
         self.transform.is_some() || !self.template_expressions.is_empty()
     }

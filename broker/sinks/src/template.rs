@@ -98,10 +98,6 @@ impl RecordTemplate {
         self.0.iter().any(|part| matches!(part, TemplatePart::Username))
     }
 
-    pub fn has_topic_rest(&self) -> bool {
-        self.0.iter().any(|part| matches!(part, TemplatePart::TopicRest(_)))
-    }
-
     /// Returns whether all messages on one topic give the same result.
     pub fn depends_only_on_topic(&self) -> bool {
         use TemplatePart::{Text, Topic, TopicLevel, TopicRest};

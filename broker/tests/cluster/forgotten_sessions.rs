@@ -5,7 +5,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
-use rollcall_simulator::scripted::faults::limit_feature_level;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::wait::until;
@@ -97,25 +96,6 @@ async fn broadcasts_arrive_once_and_in_order_through_expired_tables_and_restarts
         cluster.wait_until_all_ready().await;
     }
     assert_all_received(&cluster, SESSION_COUNT, 15).await;
-}
-
-#[apply(simulated!)]
-async fn targets_are_listed_in_full_while_a_node_is_too_old() {
-    const LEVEL_WITHOUT_TARGET_TABLES: u32 = 16;
-    const SESSION_COUNT: usize = 24;
-    let cluster =
-        PROFILE.start_customized(1, &[], |spec| limit_feature_level(spec, Some(LEVEL_WITHOUT_TARGET_TABLES))).await;
-    create_offline_sessions(&cluster, 0..SESSION_COUNT).await;
-    let api = cluster.nodes[0].api();
-    let mut publisher = connect_publisher(&cluster, 0).await;
-    for payload in 0..3 {
-        let before = api.metric("rollcall_log_written_bytes_total").await;
-        publisher.publish("plant/1", &[payload], QoS::ExactlyOnce).await;
-        let written = api.metric("rollcall_log_written_bytes_total").await - before;
-        assert!(written as usize > SESSION_COUNT * forgotten_client(0).client_id.len(), "{written}");
-    }
-    publisher.disconnect().await;
-    assert_all_received(&cluster, SESSION_COUNT, 3).await;
 }
 
 #[apply(simulated!)]

@@ -6,7 +6,6 @@ use std::time::Duration;
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
 use rollcall_simulator::scripted::faults;
-use rollcall_state::roster::level::{BODY_FILES, MAX_AUTOMATIC_LEVEL};
 use rollcall_testkit::access::put;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
@@ -31,30 +30,6 @@ async fn wait_until_given_up(node: &TestNode, count: f64) {
     until("the damaged messages are counted", HANG_TIMEOUT, || async {
         let counted = node.api().metric(DAMAGED_METRIC).await;
         if counted == count { Ok(()) } else { Err(counted.to_string()) }
-    })
-    .await;
-}
-
-/// Starts a single server with the version that supports `level`, and queues 100 messages for one session.
-async fn start_old_server_with_backlog(level: u32) -> TestCluster {
-    let settings = [&SMALL_LIMITS[..], &["cluster.finalize_after=never"]].concat();
-    let mut cluster =
-        PROFILE.start_customized(1, &settings, |spec| faults::limit_feature_level(spec, Some(level))).await;
-    let node = &mut cluster.nodes[0];
-    create_offline_sessions(node, 1).await;
-    publish(node, 1, 0..100).await;
-    wait_for_snapshot(node).await;
-    node.kill();
-    faults::limit_feature_level(&node.spec, None);
-    node.spawn();
-    node.wait_until_ready().await;
-    cluster
-}
-
-async fn finalize_upgrade(node: &TestNode) {
-    until("the upgrade is finalized", HANG_TIMEOUT, || async {
-        let status = node.api().request(Method::POST, "/api/v1/upgrade/finalize", None).await?.status();
-        if status.is_success() { Ok(()) } else { Err(status.to_string()) }
     })
     .await;
 }
@@ -103,38 +78,6 @@ async fn message_is_not_given_up_while_a_replica_is_down() {
     assert!(client.try_next_message(OBSERVATION_TIME).await.is_none(), "a message was skipped");
     cluster.nodes[2].spawn();
     assert!(client.next_message(HANG_TIMEOUT).await.payload == numbered_payload(0));
-}
-
-#[apply(simulated!)]
-async fn message_is_given_up_only_once_the_upgrade_is_finalized() {
-    let cluster = start_old_server_with_backlog(BODY_FILES).await;
-    let node = &cluster.nodes[0];
-    damage_message(node, 0);
-    let mut client = RawClient::connect(node.mqtt(), &session_options(0)).await;
-    assert!(client.try_next_message(OBSERVATION_TIME).await.is_none(), "the older version could not apply that");
-    let advice = node.log_lines("upgrade finalize").pop().expect("the log does not say what to do");
-    assert!(advice.contains("asleep-0"), "{advice}");
-    finalize_upgrade(node).await;
-    assert!(client.next_message(HANG_TIMEOUT).await.payload == numbered_payload(1));
-}
-
-#[apply(simulated!)]
-async fn damaged_cache_file_loses_nothing_when_the_upgrade_is_finalized() {
-    let mut cluster = start_old_server_with_backlog(MAX_AUTOMATIC_LEVEL).await;
-    let node = &mut cluster.nodes[0];
-    damage_message(node, 4);
-    finalize_upgrade(node).await;
-    wait_for_repair(node).await;
-    until("the snapshot refers to the files", HANG_TIMEOUT, || async {
-        let snapshots = fs::read_dir(node.spec.data_dir.join("snapshots")).unwrap().flatten();
-        let bytes: u64 = snapshots.flat_map(|snapshot| snapshot.metadata()).map(|file| file.len()).sum();
-        if bytes < 100_000 { Ok(()) } else { Err(format!("the snapshots have {bytes} bytes")) }
-    })
-    .await;
-    node.kill();
-    node.spawn();
-    node.wait_until_ready().await;
-    assert_receives(node, 0, 0..100).await;
 }
 
 #[apply(simulated!)]

@@ -7,12 +7,12 @@ use std::path::Path;
 
 use flate2::read::GzDecoder;
 use rollcall_proto::packet::{QoS, Version};
+use rollcall_state::roster::level::MIN_LEVEL;
 use rollcall_testkit::binary::workspace_root;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::events::assert_gap_free;
 use rollcall_testkit::node::NodeSpec;
-use rollcall_testkit::wait::until;
 use tar::Archive;
 
 use crate::PROFILE;
@@ -37,6 +37,8 @@ async fn every_earlier_data_format_opens_with_all_acknowledged_data() {
     for format in 1..=LATEST_FORMAT {
         let cluster = PROFILE.start_customized(1, &["cluster.name=old"], |spec| unpack_data_dir(format, spec)).await;
         let node = &cluster.nodes[0];
+        let status = node.api().get("cluster").await.expect("failed to get the status");
+        assert!(status["level"].as_u64() >= Some(MIN_LEVEL.into()), "the node is ready too early: {status}");
         let limits = node.api().get("limits").await.expect("failed to get limits");
         assert_eq!(limits["max_connections"], 1234);
         let events = node.api().events_after(0).await;
@@ -52,12 +54,6 @@ async fn every_earlier_data_format_opens_with_all_acknowledged_data() {
         }
         client.subscribe("kept/#", QoS::AtLeastOnce).await;
         assert_eq!(client.next_message(HANG_TIMEOUT).await.payload, "retained");
-
-        until("the feature level rises", HANG_TIMEOUT, || async {
-            let cluster = node.api().get("cluster").await?;
-            (cluster["level"].as_u64() > Some(1)).then_some(()).ok_or(cluster["level"].to_string())
-        })
-        .await;
     }
 }
 

@@ -340,14 +340,3 @@ async fn webhook_with_a_template_in_its_url_or_headers_is_refused() {
         assert!(error.contains("does not fill in"), "{error}");
     }
 }
-
-#[cfg(target_os = "linux")]
-#[apply(simulated!)]
-async fn rule_is_refused_while_a_node_has_an_older_version() {
-    const LEVEL_BEFORE_RULES: u32 = 14;
-    let cluster = PROFILE.start_customized(3, &[], |spec| {
-        let level = (spec.name == "node-2").then_some(LEVEL_BEFORE_RULES);
-        rollcall_simulator::scripted::faults::limit_feature_level(spec, level);
-    });
-    assert_eq!(put(&cluster.await, "sinks/hot", alarm_rule()).await, StatusCode::CONFLICT);
-}

@@ -1,24 +1,28 @@
-//! An upgrade can be rolled back until it is finalized. The older version is the current code with a lower feature level.
+//! An upgrade can be rolled back until it is finalized. Both versions are the current code, with different feature levels.
 
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use reqwest::{Method, StatusCode};
 use rollcall_simulator::scripted::faults;
-use rollcall_state::roster::level::{MAX_AUTOMATIC_LEVEL as OLD_LEVEL, MAX_SUPPORTED_LEVEL as NEW_LEVEL};
+use rollcall_state::roster::level::MIN_LEVEL as OLD_LEVEL;
 use rollcall_testkit::client::HANG_TIMEOUT;
 use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::node::NodeSpec;
 use rollcall_testkit::wait::until;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::PROFILE;
 
+/// The level of the newer version. It need not have any feature yet.
+const NEW_LEVEL: u32 = OLD_LEVEL + 1;
 const WAIT_SETTING: &str = "cluster.finalize_after=60s";
 const WAIT: Duration = Duration::from_secs(60);
 /// Long enough for the leader to check the members' levels several times.
 const CHECK_TIME: Duration = Duration::from_secs(5);
-/// A SHA-crypt hash, which the older version cannot verify.
-const NEW_KIND_OF_HASH: &str = "$5$saltstring$5B8vYftHB5XPWmCOQUOgvnZ3pfxNNJVOvWHTmXrNWS5";
 
 async fn status(cluster: &TestCluster, node: usize) -> Value {
     cluster.nodes[node].api().get("cluster?hash=false").await.expect("failed to get the status")
@@ -35,7 +39,7 @@ async fn wait_for_level(cluster: &TestCluster, level: u32) {
 }
 
 async fn start_old_cluster(count: u16, settings: &[&str]) -> TestCluster {
-    let starting = PROFILE.start_customized(count, settings, |spec| faults::limit_feature_level(spec, Some(OLD_LEVEL)));
+    let starting = PROFILE.start_customized(count, settings, |spec| faults::set_feature_level(spec, Some(OLD_LEVEL)));
     let cluster = starting.await;
     wait_for_level(&cluster, OLD_LEVEL).await;
     cluster
@@ -48,7 +52,7 @@ async fn stop(cluster: &mut TestCluster, node: usize) {
 
 /// Starts a stopped node with the version that supports `level`, and gives it time to report that.
 async fn start_version(cluster: &mut TestCluster, node: usize, level: u32) {
-    faults::limit_feature_level(&cluster.nodes[node].spec, Some(level));
+    faults::set_feature_level(&cluster.nodes[node].spec, Some(level));
     cluster.nodes[node].spawn();
     cluster.wait_until_ready(node).await;
     sleep(Duration::from_secs(1)).await;
@@ -61,14 +65,24 @@ async fn install_on_all(cluster: &mut TestCluster, level: u32) {
     }
 }
 
-async fn request(cluster: &TestCluster, method: Method, path: &str, body: Option<&Value>) -> (StatusCode, String) {
-    let response =
-        cluster.nodes[0].api().request(method, &format!("/api/v1/{path}"), body).await.expect("HTTP request failed");
+async fn finalize(cluster: &TestCluster) -> (StatusCode, String) {
+    let api = cluster.nodes[0].api();
+    let response = api.request(Method::POST, "/api/v1/upgrade/finalize", None).await.expect("HTTP request failed");
     (response.status(), response.text().await.expect("failed to read the response"))
 }
 
-async fn finalize(cluster: &TestCluster) -> (StatusCode, String) {
-    request(cluster, Method::POST, "upgrade/finalize", None).await
+fn read_all_files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(dir).expect("failed to list directory") {
+        let path = entry.expect("failed to list directory").path();
+        if path.is_dir() {
+            files.append(&mut read_all_files(&path));
+        } else {
+            let content = fs::read(&path).expect("failed to read file");
+            files.insert(path, content);
+        }
+    }
+    files
 }
 
 /// Asserts that the level stays until shortly before `end`, and rises shortly after it.
@@ -83,28 +97,57 @@ async fn assert_level_rises_at(cluster: &TestCluster, end: Instant) {
 
 #[apply(simulated!)]
 async fn new_cluster_begins_at_the_highest_level() {
-    let cluster = PROFILE.start_with(3, &["cluster.finalize_after=never"]).await;
+    let install = |spec: &mut NodeSpec| faults::set_feature_level(spec, Some(NEW_LEVEL));
+    let cluster = PROFILE.start_customized(3, &["cluster.finalize_after=never"], install).await;
     wait_for_level(&cluster, NEW_LEVEL).await;
     assert_eq!(finalize(&cluster).await.0, StatusCode::OK);
 }
 
 #[apply(simulated!)]
-async fn new_cluster_reaches_the_highest_level_if_its_first_leader_dies_on_the_way() {
-    // Each step then takes long enough to be seen.
-    let settings = PROFILE.prepare(&["cluster.finalize_after=never", "cluster.batch_interval=50ms"]);
-    let mut cluster = TestCluster::spawn_customized(3, &settings, |_| {});
-    let api = cluster.nodes[0].api().without_response_checks();
+async fn majority_raises_the_level_and_no_node_is_ready_below_it() {
+    let mut cluster = TestCluster::spawn_customized(3, &PROFILE.prepare(&[]), |_| {});
+    let apis: Vec<_> = cluster.nodes.iter().map(|node| node.api().without_response_checks()).collect();
     let deadline = Instant::now() + HANG_TIMEOUT;
-    while !api.get("cluster?hash=false").await.is_ok_and(|status| status["level"].as_u64() > Some(3)) {
-        assert!(Instant::now() < deadline, "the level does not rise");
-        sleep(Duration::from_millis(10)).await;
+    while cluster.nodes[0].log_lines("formed a cluster").is_empty() {
+        assert!(Instant::now() < deadline, "no cluster forms");
+        sleep(Duration::from_millis(1)).await;
     }
-    let leader = cluster.leader().await;
-    cluster.nodes[leader].kill();
+    cluster.nodes[2].kill();
+    for node in 0..2 {
+        cluster.nodes[node].wait_until_ready().await;
+        assert_eq!(apis[node].get("cluster?hash=false").await.unwrap()["level"], OLD_LEVEL);
+    }
+}
+
+#[apply(simulated!)]
+async fn node_exits_beside_an_outdated_peer_before_it_changes_its_disk() {
+    let mut cluster = start_old_cluster(3, &[]).await;
+    cluster.kill_all();
+    // Without its data, this node can stand for a version that could not read it.
+    fs::remove_dir_all(&cluster.nodes[0].spec.data_dir).unwrap();
+    faults::set_feature_level(&cluster.nodes[0].spec, Some(OLD_LEVEL - 1));
+    cluster.nodes[0].spawn();
     sleep(CHECK_TIME).await;
-    assert!(status(&cluster, cluster.others(leader)[0]).await["level"].as_u64() < Some(OLD_LEVEL.into()));
-    start_version(&mut cluster, leader, NEW_LEVEL).await;
-    wait_for_level(&cluster, NEW_LEVEL).await;
+
+    let node = &mut cluster.nodes[1];
+    let before = read_all_files(&node.spec.data_dir);
+    node.spawn();
+    assert!(!node.wait_for_exit(HANG_TIMEOUT).await.success());
+    assert!(node.log_tail(20).contains("stop all nodes, or upgrade to 0.4.0 first"), "{}", node.log_tail(20));
+    assert!(read_all_files(&node.spec.data_dir) == before, "the data directory has changed");
+}
+
+#[apply(simulated!)]
+async fn running_cluster_refuses_an_outdated_peer_and_its_nodes_still_restart() {
+    let mut cluster = start_old_cluster(3, &[]).await;
+    cluster.nodes[2].kill();
+    fs::remove_dir_all(&cluster.nodes[2].spec.data_dir).unwrap();
+    faults::set_feature_level(&cluster.nodes[2].spec, Some(OLD_LEVEL - 1));
+    cluster.nodes[2].spawn();
+    sleep(4 * CHECK_TIME).await;
+    assert!(!cluster.nodes[2].log_lines("its version is too old").is_empty());
+    stop(&mut cluster, 0).await;
+    start_version(&mut cluster, 0, OLD_LEVEL).await;
 }
 
 #[apply(simulated!)]
@@ -142,7 +185,7 @@ async fn downtime_before_the_upgrade_does_not_count() {
     cluster.kill_all();
     sleep(2 * WAIT).await;
     for node in &mut cluster.nodes {
-        faults::limit_feature_level(&node.spec, None);
+        faults::set_feature_level(&node.spec, Some(NEW_LEVEL));
         node.spawn();
     }
     cluster.wait_until_all_ready().await;
@@ -169,7 +212,7 @@ async fn upgrade_without_a_wait_is_finalized_at_once() {
 }
 
 #[apply(simulated!)]
-async fn finalizing_needs_all_nodes_and_turns_on_the_new_features() {
+async fn finalizing_needs_all_nodes() {
     let mut cluster = start_old_cluster(3, &["cluster.finalize_after=never"]).await;
     stop(&mut cluster, 0).await;
     start_version(&mut cluster, 0, NEW_LEVEL).await;
@@ -184,14 +227,10 @@ async fn finalizing_needs_all_nodes_and_turns_on_the_new_features() {
 
     start_version(&mut cluster, 2, OLD_LEVEL).await;
     install_on_all(&mut cluster, NEW_LEVEL).await;
-    let user = json!({ "password_hash": NEW_KIND_OF_HASH });
-    let (code, refusal) = request(&cluster, Method::PUT, "users/pump", Some(&user)).await;
-    assert!(code == StatusCode::CONFLICT && refusal.contains("rollcall ctl upgrade finalize"), "{refusal}");
     let expected = json!({ "level": NEW_LEVEL, "finalized": false, "finalizes_at": null, "outdated_nodes": [], "offline_nodes": [] });
     assert_eq!(status(&cluster, 1).await["upgrade"], expected);
 
     assert_eq!(finalize(&cluster).await, (StatusCode::OK, json!({ "level": NEW_LEVEL, "upgrade": null }).to_string()));
-    assert!(request(&cluster, Method::PUT, "users/pump", Some(&user)).await.0.is_success());
     let audit = cluster.nodes[1].api().get("audit?search=finalize").await.unwrap();
     assert_eq!(audit["items"][0]["what"], "finalize the upgrade", "{audit}");
 }

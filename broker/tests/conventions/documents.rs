@@ -4,7 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use rollcall_config::{ConfigSources, EffectiveConfig};
-use rollcall_testkit::binary::{all_files, read_source, workspace_root};
+use rollcall_state::roster::level::MIN_LEVEL;
+use rollcall_testkit::binary::{all_files, read_source, rust_files, workspace_root};
 
 /// Third-party programs and shell built-ins that documents may use.
 const KNOWN_PROGRAMS: &[&str] = &[
@@ -319,4 +320,19 @@ fn every_link_in_documents_resolves() {
         }
     }
     assert!(seen > 30, "only {seen} links found");
+}
+
+/// Only the frozen replay in `cluster/state` may know the levels at which no node serves any more.
+#[test]
+fn no_other_file_names_a_level_of_an_earlier_release() {
+    let schemas = std::fs::read_dir(workspace_root().join("cluster/schema/proto")).expect("failed to list schemas");
+    let schemas = schemas.map(|entry| entry.expect("failed to read directory entry").path());
+    let sources = rust_files().into_iter().filter(|path| !path.starts_with("cluster/state"));
+    for path in sources.chain(schemas).chain(document_paths()) {
+        let text = read_source(&path).to_lowercase();
+        for rest in text.split("feature level ").skip(1) {
+            let level = rest.split(|character: char| !character.is_ascii_digit()).next().and_then(|n| n.parse().ok());
+            assert!(level.is_none_or(|level: u32| level >= MIN_LEVEL), "{} names level {level:?}", path.display());
+        }
+    }
 }

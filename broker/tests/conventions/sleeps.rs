@@ -50,7 +50,7 @@ const ALLOWED_SLEEPS: &[(&str, usize)] = &[
     // The lifetime of a message.
     ("cluster/top_clients.rs", 1),
     // How long nodes run a version or are down, windows in which the feature level would rise, and polling intervals.
-    ("cluster/upgrades.rs", 9),
+    ("cluster/upgrades.rs", 10),
     // The length of a fault.
     ("forwarding/faults.rs", 1),
     // The schedule of kills.

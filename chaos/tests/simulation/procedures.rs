@@ -74,8 +74,8 @@ pub struct ProcedureRun<'a> {
     /// The smallest reserve that each node may have. One that starts on a small disk keeps a smaller one until it restarts.
     min_reserve_bytes: [u64; MAX_NODES],
     certificates: Option<NodeCertificates>,
-    /// The feature level of the nodes' version, until they are upgraded.
-    old_level: Option<u32>,
+    /// Whether the nodes have yet to be upgraded.
+    has_old_version: bool,
     /// Whether the logs are short enough for [nearly full disks](full_disks).
     has_short_logs: bool,
 }
@@ -97,8 +97,10 @@ impl<'a> ProcedureRun<'a> {
         let uses_tls = is_wanted(&[Procedure::ReplaceCertificates], TLS_PROBABILITY);
         let tls_dir = cluster.data_dir(0).with_file_name("tls");
         let certificates = uses_tls.then(|| NodeCertificates::install(tls_dir)).transpose()?;
-        let is_old = is_wanted(&[Procedure::Upgrade, Procedure::RollBack], OLD_VERSION_PROBABILITY);
-        let old_level = is_old.then(versions::install_old_version);
+        let has_old_version = is_wanted(&[Procedure::Upgrade, Procedure::RollBack], OLD_VERSION_PROBABILITY);
+        if has_old_version {
+            versions::install_old_version();
+        }
         let has_short_logs = is_wanted(&FULL_DISK_PROCEDURES, SHORT_LOGS_PROBABILITY);
         if has_short_logs {
             hosts::limit_snapshot_threshold(MAX_LOG_BYTES);
@@ -118,7 +120,7 @@ impl<'a> ProcedureRun<'a> {
             full_disks: None,
             min_reserve_bytes: [DISK_RESERVE_BYTES; MAX_NODES],
             certificates,
-            old_level,
+            has_old_version,
             has_short_logs,
         };
         run.check_new_load().await.context("before the first procedure")?;
@@ -172,7 +174,6 @@ impl<'a> ProcedureRun<'a> {
     /// Runs a round of load on all members. The ledger's publisher stops, because it would only cost time.
     async fn check_new_load(&mut self) -> anyhow::Result<()> {
         self.messages.publish_on(Vec::new());
-        self.load.enable_receipts_if_supported(&self.nodes.cluster.api, self.nodes.any_member()).await?;
         self.load.run_round(&self.nodes.mqtt_ports_without(&[])).await
     }
 

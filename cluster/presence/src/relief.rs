@@ -79,7 +79,7 @@ impl PresenceView {
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn plan_size_relief(&self, share: f64, may_drop_one_time: bool) -> Result<SizeRelief> {
+    pub fn plan_size_relief(&self, share: f64) -> Result<SizeRelief> {
         let mut one_time = Vec::new();
         let mut expirable_bytes = self.intervals.stored_bytes()?;
         let mut online_bytes = 0;
@@ -89,8 +89,7 @@ impl PresenceView {
             row.decode_from(value.value())?;
             let bytes = (key.value().len() + value.value().len()) as u64;
             *if row.status.online { &mut online_bytes } else { &mut expirable_bytes } += bytes;
-            if let Some(duration_ms) = row.one_time_lifetime_ms(key.value(), &self.names)?.filter(|_| may_drop_one_time)
-            {
+            if let Some(duration_ms) = row.one_time_lifetime_ms(key.value(), &self.names)? {
                 one_time.push(OneTimeSize {
                     left_at_ms: row.status.since_ms,
                     duration_ms,

@@ -9,11 +9,11 @@ use std::borrow::Cow;
 
 use rollcall_schema::ids::LogTime;
 use rollcall_schema::roster::{
-    ConnectedEvent, DisconnectedEvent, ExpirePresence, LifecycleEvent, NodeUp, PresenceSettings, RaiseLevel, Reason,
-    RosterBatch, RosterCommand, SetRegistryEntry, lifecycle_event, roster_command,
+    ConnectedEvent, DisconnectedEvent, ExpirePresence, LifecycleEvent, NodeUp, PresenceSettings, Reason, RosterBatch,
+    RosterCommand, SetRegistryEntry, lifecycle_event, roster_command,
 };
 use rollcall_state::roster::Roster;
-use rollcall_state::roster::level::{DEVICE_PRESENCE, INITIAL_LEVEL};
+use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, raise_commands};
 use rollcall_state::roster::presence::PRESENCE_GROUPS_SECTION;
 use tempfile::TempDir;
 
@@ -59,8 +59,8 @@ impl TestHistory {
         let mut history =
             TestHistory { dir, store, roster, batch_number: 0, registry, now_ms: START_MS, events: vec![] };
         history.apply(roster_command::Kind::NodeUp(NodeUp { name: "node-1".into(), ..NodeUp::default() }));
-        for level in INITIAL_LEVEL + 1..=DEVICE_PRESENCE {
-            history.apply(roster_command::Kind::RaiseLevel(RaiseLevel { level }));
+        for command in raise_commands(history.roster.level(), MAX_SUPPORTED_LEVEL) {
+            history.apply(command);
         }
         history.set_retention(u64::MAX);
         history.set_group("north", r#"{"client_id":"north-*"}"#);

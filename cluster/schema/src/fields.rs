@@ -107,7 +107,6 @@ macro_rules! lists_of_nodes {
 lists_of_nodes! {
     node::VoterSet { ids }
     node::ConfirmReply { members }
-    node::FollowerReport { unreachable_nodes }
     roster::ShardPlacement { members }
 }
 

@@ -19,8 +19,6 @@ pub enum ClusterError {
     Unreachable,
     #[error("the shard that this belongs to is just moving; try again in a moment")]
     ShardMoving,
-    #[error("not every node of the cluster can do this yet: finish the upgrade")]
-    FeatureLevelTooLow,
     #[error("a stored message cannot be read: the log of the node says why")]
     MessageUnreadable,
     #[error("the cluster gave an answer that this version does not know")]

@@ -45,6 +45,7 @@ use crate::replica::body_storage::BodyStorage;
 use crate::replica::replicated::ReplicatedState;
 use crate::replica::shard::ShardReplica;
 use crate::transport::addresses::AddressBook;
+use crate::transport::outdated::OutdatedPeers;
 use crate::transport::suspects::Suspicion;
 
 /// Why a Raft group could not be started or removed.
@@ -181,7 +182,7 @@ impl RaftGroup {
         if is_current && applied.is_some_and(|applied| log_ids.any(|id| are_contradictory(applied, id))) {
             self.env.vote_guard.record_contradiction(leader);
         }
-        !self.env.vote_guard.contradicts(leader)
+        !self.env.vote_guard.contradicts(leader) && !self.env.peers.outdated().contains(leader)
     }
 
     /// Enables elections on this replica, unless its leader is alive, it may lack entries that it has acknowledged, or most
@@ -402,6 +403,10 @@ impl RaftGroups {
 
     pub(crate) fn links(&self) -> &Arc<LinkHealth> {
         &self.env.links
+    }
+
+    pub(crate) fn outdated_peers(&self) -> &OutdatedPeers {
+        self.env.peers.outdated()
     }
 
     pub(crate) fn vote_guard(&self) -> &VoteGuard {

@@ -212,15 +212,12 @@ fn record_response(groups: &RaftGroups, node: NodeId, response: &HeartbeatReply,
 }
 
 fn record_leader_positions(groups: &RaftGroups, heartbeat: &Heartbeat, now: BootTime) {
-    for (position, led) in heartbeat.led_groups.iter().enumerate() {
+    for (led, applied) in heartbeat.led_groups.iter().zip(&heartbeat.applied_indexes) {
         let Some((group, replica)) = groups.get(led.group()).zip(groups.shard(led.group())) else { continue };
         let is_deposed = led.term < group.raft.metrics().borrow_watched().current_term;
         if !is_deposed {
-            // An older version announces no position. What was committed when this replica started stands in for it.
-            let at_start = || groups.vote_guard().catch_up_target(led.group()).get().map_or(0, |id| id.index);
-            let applied = heartbeat.applied_indexes.get(position).copied().unwrap_or_else(at_start);
             let interval = Duration::from_millis(group.raft.config().heartbeat_interval);
-            replica.observe_leader(LogIndex(applied), now, interval);
+            replica.observe_leader(LogIndex(*applied), now, interval);
         }
     }
 }

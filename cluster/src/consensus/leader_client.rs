@@ -7,14 +7,12 @@ use bytes::Bytes;
 use rollcall_platform::environment::{ProposalFault, simulator};
 use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeId};
 use rollcall_schema::node::{ConfirmRequest, ProposeRequest, confirm_reply, peer_reply, peer_request, propose_reply};
-use rollcall_state::roster::level::UNTIMED_PROPOSALS;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::consensus::batch_committer::NotLeader;
 use crate::consensus::groups::RaftGroups;
 use crate::consensus::leader_service::{CommittedBatch, LeaderService};
-use crate::consensus::legacy;
 use crate::consensus::logged_part::remove_logged_part;
 use crate::consensus::peer_calls::call_peer;
 use crate::node::config::ClusterNodeConfig;
@@ -89,7 +87,7 @@ impl LeaderClient {
 
     /// Lets the next proposal refer to `batch`, which was logged at `index` but refused.
     pub(crate) fn record_late_batch(&mut self, index: LogIndex, batch: Bytes) {
-        self.late_batch = Some((index, batch)).filter(|_| self.access.replica.roster().level() >= UNTIMED_PROPOSALS);
+        self.late_batch = Some((index, batch));
     }
 
     /// Proposes a batch repeatedly until it is no longer `in_flight`. Duplicates are harmless, because the
@@ -181,7 +179,6 @@ impl LeaderClient {
         let response = if leader == self.access.replica.node_id() {
             self.access.leader_service.commit_batch(self.group, batch).await
         } else {
-            let batch_bytes = batch.len();
             // Only a response can confirm a hint.
             let omit_success = is_quick && will_apply && self.leader_hint.is_none();
             let (batch, logged_part) = match late_batch {
@@ -192,7 +189,7 @@ impl LeaderClient {
             tokio::select! {
                 biased;
                 response = self.propose_remotely(leader, request) => response,
-                () = self.wait_for_proposal_timeout(leader, is_quick, batch_bytes) => Err(NotLeader(None)),
+                () = self.wait_for_proposal_timeout(leader, is_quick) => Err(NotLeader(None)),
             }
         };
         if response.is_ok() {
@@ -202,16 +199,12 @@ impl LeaderClient {
     }
 
     /// Returns when a proposal to `leader` should be given up. A connection that makes no progress fails by itself.
-    async fn wait_for_proposal_timeout(&self, leader: NodeId, is_quick: bool, batch_bytes: usize) {
-        let LeaderAccess { config, replica, groups, peers, .. } = &*self.access;
+    async fn wait_for_proposal_timeout(&self, leader: NodeId, is_quick: bool) {
+        let LeaderAccess { config, groups, peers, .. } = &*self.access;
         sleep(config.rpc_timeout).await;
         peers.suspects().add(leader, Suspicion::Slow);
         if is_quick {
             return;
-        }
-        let level = replica.roster().level();
-        if let Some(remaining) = legacy::proposal_timeout(level, batch_bytes) {
-            return sleep(remaining).await;
         }
         // A leader responds as soon as it has lost its quorum, so only one that cannot be reached has to be given up here.
         // While the local replica names the same leader, a repetition would go there again. A former leader's response can
@@ -271,7 +264,7 @@ impl LeaderClient {
 
     /// Sends a request to another node. Returns `None` if it fails.
     async fn call(&self, node: NodeId, call: peer_request::Call) -> Option<peer_reply::Result> {
-        call_peer(&self.access.replica, &self.access.peers, node, &self.address_of(node)?, call).await
+        call_peer(&self.access.peers, node, &self.address_of(node)?, call).await
     }
 
     /// Like [`Self::read_index`], but retries until a leader responds.

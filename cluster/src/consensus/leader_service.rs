@@ -15,7 +15,6 @@ use rollcall_schema::ids::{GroupId, LogIndex, LogTime, NodeEpoch, NodeId};
 use rollcall_schema::node::{FollowerReport, FollowerVote, LoggedPart, RetainPredecessor, RetainedReports};
 use rollcall_schema::roster::{NodeRecord, NodeState, RosterBatch, roster_command};
 use rollcall_schema::shard;
-use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_util::clock::boottime;
 use rollcall_util::watch::{WatchExt as _, WatchReceiverExt as _};
 use tokio::sync::{Notify, watch};
@@ -91,6 +90,9 @@ impl LeaderService {
                 return Err(NotLeader(None));
             }
             let decoded = RosterBatch::decode(batch.clone()).map_err(|error| reject_undecodable(&error))?;
+            if self.groups.outdated_peers().contains(decoded.node()) {
+                return Err(NotLeader(None));
+            }
             if !is_presence_heartbeat(&decoded) {
                 group.liveness.mark_active();
             }
@@ -143,9 +145,6 @@ impl LeaderService {
     /// Adds the current wall-clock time to an encoded roster batch, for its events. Protobuf merges concatenated
     /// messages, so the field can be appended without decoding.
     fn add_timestamp(&self, batch: Bytes) -> Bytes {
-        if self.replica.roster().level() < ORDERED_TAKEOVER {
-            return batch;
-        }
         let timestamp = RosterBatch { wall_time_ms: self.cluster_clock.now_ms(), ..RosterBatch::default() };
         let mut stamped = BytesMut::with_capacity(batch.len() + timestamp.encoded_len());
         stamped.put(batch);
@@ -193,7 +192,7 @@ impl LeaderService {
         let applied = LogIndex(request.applied_index);
         self.retained_reports.lock().add(request);
         let keeps_up = self.check_node_keeps_up(request);
-        self.groups.links().record_lease_request(request);
+        request.links.iter().for_each(|report| self.groups.links().record_report(report));
         // A quorum confirms this leader after the lease has begun to run. So any successor starts later, and the full
         // route lease that it assumes for every member outlasts this one.
         let (term, index) = self.group.read_index(request.follower).await?;

@@ -18,7 +18,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::NodeLeases;
 use crate::consensus::link_health::LinkHealth;
-use crate::consensus::peer_monitor::PeerMonitor;
 use crate::node::clock::next_tick_at;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_health::DiskHealth;
@@ -39,7 +38,6 @@ pub(crate) struct LeaseRenewer {
     pub leader_service: Arc<LeaderService>,
     pub peers: PeerConnections,
     pub leases: Arc<NodeLeases>,
-    pub peer_monitor: Arc<PeerMonitor>,
     pub links: Arc<LinkHealth>,
     pub disk_health: watch::Receiver<DiskHealth>,
     /// The highest barrier that any leader has announced.
@@ -174,11 +172,6 @@ impl LeaseRenewer {
             node_epoch: self.replica.epoch().get().0,
             applied_index: self.replica.applied().get().0,
             lease_request_id: wants_lease.then(|| boottime().as_nanos()),
-            unreachable_nodes: if wants_lease {
-                self.unreachable_peers().into_iter().map(|node| node.0).collect()
-            } else {
-                Vec::new()
-            },
             links: wants_lease.then(|| self.links.own_report()),
             slow_disk: self.disk_health.get().is_slow,
             // The vote must be read after the time from which the lease runs.
@@ -186,10 +179,6 @@ impl LeaseRenewer {
             // These must be read after the applied index.
             retained_indexes: self.replica.retained_progress.own_indexes(),
         }
-    }
-
-    fn unreachable_peers(&self) -> Vec<NodeId> {
-        self.peer_monitor.unreachable_peers(self.config.route_lease)
     }
 
     fn handle_response(&self, response: LeaderUpdate, pending: &mut PendingGrants) {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rollcall_schema::ids::NodeId;
-use rollcall_schema::node::{FollowerReport, LinkFaultKind, LinkReport};
+use rollcall_schema::node::{LinkFaultKind, LinkReport};
 use rollcall_util::clock::boottime;
 
 use crate::node::config::ClusterNodeConfig;
@@ -65,14 +65,6 @@ impl LinkHealth {
         if report.node() != self.me {
             self.table.lock().record(report.node(), report.faults.iter().map(decode).collect(), boottime());
         }
-    }
-
-    /// Records the report in a lease request. An older version sends only the nodes that do not answer its pings.
-    pub(crate) fn record_lease_request(&self, request: &FollowerReport) {
-        let silent = request.unreachable_nodes().map(|node| (node.0, LinkFaultKind::Silent.into()));
-        let report =
-            request.links.clone().unwrap_or_else(|| LinkReport { node: request.node, faults: silent.collect() });
-        self.record_report(&report);
     }
 
     /// Derives a new verdict, and returns it.

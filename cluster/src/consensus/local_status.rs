@@ -22,7 +22,7 @@ use crate::node::low_disk::ReplicaAdmission;
 use crate::replica::RosterReplica;
 use crate::replica::progress::MAX_REPLICA_LAG;
 use crate::transport::identity::RecentCallers;
-use crate::transport::protocol::announced_feature_level;
+use crate::transport::protocol::supported_level;
 
 /// Determines whether this node is fit to lead and to vote, and builds its responses to pings.
 pub(crate) struct LocalStatus {
@@ -84,7 +84,7 @@ impl LocalStatus {
             caught_up: Some(GroupList { groups: caught_up.iter().map(|group| group.0).collect() }),
             shards: caught_up.iter().filter_map(|group| self.shard_summary(*group)).collect(),
             dispensable_in: dispensable.iter().map(|shard| shard.0).collect(),
-            max_feature_level: announced_feature_level(),
+            max_feature_level: supported_level(),
             fenced: !self.may_lead(),
             instance_id: self.instance_id,
             unhealthy_disk: self.disk_health.get().is_unhealthy

@@ -268,10 +268,8 @@ impl PeerMonitor {
         let node = request.to();
         let sent_at = boottime();
         let call = peer_request::Call::Ping(request);
-        let response = timeout(self.config.route_lease, call_peer(&self.replica, &self.peers, node, &address, call))
-            .await
-            .ok()
-            .flatten();
+        let response =
+            timeout(self.config.route_lease, call_peer(&self.peers, node, &address, call)).await.ok().flatten();
         let mut results = self.results.lock();
         let Some(peer_reply::Result::Status(reply)) = response else {
             *results.failed_pings.entry(node).or_default() += 1;
@@ -302,7 +300,7 @@ impl PeerMonitor {
                 self.admission.set_dispensable(node, reply.dispensable_in.iter().copied().map(GroupId).collect());
             }
             self.disk_space.set_low(node, reply.low_disk_space);
-            self.admission.set_peer_disk(node, reply.disk);
+            self.admission.set_peer_disk(node, reply.disk.unwrap_or_default());
         }
     }
 }

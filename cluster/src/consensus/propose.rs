@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use rollcall_schema::ids::{GroupId, NodeEpoch};
-use rollcall_state::roster::level::PIPELINED_BATCHES;
 use rollcall_util::watch::WatchReceiverExt as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -147,10 +146,9 @@ impl<W: ProposalSource> BatchProposer<W> {
     }
 
     fn next_batch_at(&self) -> Option<Instant> {
-        let LeaderAccess { config, replica, groups, .. } = &*self.access;
+        let LeaderAccess { config, groups, .. } = &*self.access;
         // This node's disk stands for those of the leader and its followers.
-        let due = self.pipeline.next_batch_at(groups.log().typical_sync_time(), config.batch_interval)?;
-        (replica.topology().level >= PIPELINED_BATCHES).then_some(due)
+        self.pipeline.next_batch_at(groups.log().typical_sync_time(), config.batch_interval)
     }
 
     /// Restarts the numbering when the node epoch changes, and drops the commands of an epoch that has ended. Commands

@@ -1,17 +1,22 @@
-//! Registers this node as up in the roster, which gives it a new node epoch.
+//! Registers this node as up in the roster, which gives it a new node epoch. Before that, it raises a feature level
+//! that is too low.
 
 use prost::Message as _;
 use rollcall_schema::ids::NodeEpoch;
 use rollcall_schema::roster::{InitCluster, NodeUp, RosterBatch, RosterCommand, roster_command, roster_outcome};
+use rollcall_state::roster::level::{MIN_LEVEL, raise_commands};
+use rollcall_state::roster::upgrade::finalize_command;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::roster_queue::RosterQueue;
 use crate::replica::pending::RosterProposal;
+use crate::transport::protocol::supported_level;
 
 impl RosterQueue {
-    /// Proposes `NodeUp` and waits for the outcome. The same batch initializes the roster if the cluster is new.
+    /// Proposes `NodeUp` and waits for the outcome. The same batch initializes the roster if the cluster is new. The
+    /// caller repeats this until the node has an epoch.
     pub(super) async fn register_node(&self, leader_client: &mut LeaderClient) {
         if self.has_left() {
             tracing::info!("not registering this node: it is being removed and holds no shards");
@@ -19,7 +24,7 @@ impl RosterQueue {
         }
         // Without an epoch there are no batch numbers yet, so a random one identifies this attempt.
         let boot_id = rand::random::<u64>() | 1;
-        let commands = [
+        let commands = vec![
             roster_command::Kind::InitCluster(InitCluster {
                 cluster_id: rand::random::<u64>() | 1,
                 limits: Some(self.config.limits),
@@ -35,6 +40,51 @@ impl RosterQueue {
                 version: self.config.version.clone(),
             }),
         ];
+        match self.propose_directly(leader_client, NodeEpoch(0), boot_id, commands).await {
+            // The replica has not adopted this epoch, so no other task can propose anything in it.
+            Some(roster_outcome::Kind::NodeEpoch(granted)) if self.replica.roster().level() < MIN_LEVEL => {
+                self.raise_level(leader_client, granted.epoch()).await;
+            }
+            Some(roster_outcome::Kind::NodeEpoch(granted)) if self.replica.is_up() => {
+                tracing::info!(epoch = granted.epoch, "this node is up in the cluster");
+            }
+            // Another node has raised the level since.
+            Some(roster_outcome::Kind::NodeEpoch(_)) | None => {}
+            Some(roster_outcome::Kind::Conflict(conflict)) => {
+                tracing::error!(reason = conflict.reason, "the cluster refuses this node; give it another node.name");
+                sleep(self.config.node_timeout).await;
+            }
+            Some(other) => tracing::warn!(?other, "unexpected outcome for node registration"),
+        }
+    }
+
+    /// Raises the level to [`MIN_LEVEL`] with the only batch of `epoch`.
+    ///
+    /// This needs a majority, not every member. One that is away cannot return with a version that lacks the level, because
+    /// [its peers refuse it](crate::transport::outdated). The change is an ordinary log entry, so every replica converts
+    /// its state at the same position, however far its own log had come.
+    async fn raise_level(&self, leader_client: &mut LeaderClient, epoch: NodeEpoch) {
+        let (level, is_new) = {
+            let roster = self.replica.roster();
+            (roster.level(), roster.has_initial_level())
+        };
+        let mut commands: Vec<_> = raise_commands(level, MIN_LEVEL).collect();
+        // A new cluster has no earlier version to go back to. Its leader takes the remaining steps without a wait.
+        if is_new && supported_level() > MIN_LEVEL {
+            commands.push(roster_command::Kind::SetRegistryEntry(finalize_command(supported_level())));
+        }
+        tracing::info!(from = level, to = MIN_LEVEL, "raising feature level");
+        self.propose_directly(leader_client, epoch, 1, commands).await;
+    }
+
+    /// Proposes a batch past the queue, and returns the outcome of its last command once this node has applied it.
+    async fn propose_directly(
+        &self,
+        leader_client: &mut LeaderClient,
+        epoch: NodeEpoch,
+        number: u64,
+        commands: Vec<roster_command::Kind>,
+    ) -> Option<roster_outcome::Kind> {
         let (proposals, mut responses): (Vec<_>, Vec<_>) = commands
             .into_iter()
             .map(|kind| {
@@ -42,29 +92,14 @@ impl RosterQueue {
                 (RosterProposal::new(Box::new(RosterCommand { kind: Some(kind) }), reply), response)
             })
             .unzip();
-        let commands = self.replica.pending.start(NodeEpoch(0), boot_id, proposals);
-        let batch = RosterBatch { node: self.replica.node_id().0, number: boot_id, commands, ..RosterBatch::default() };
+        let commands = self.replica.pending.start(epoch, number, proposals);
+        let node = self.replica.node_id().0;
+        let batch = RosterBatch { node, node_epoch: epoch.0, number, commands, ..RosterBatch::default() };
+        let in_flight = self.replica.pending.in_flight();
         leader_client
-            .propose_until_settled(
-                (NodeEpoch(0), boot_id),
-                batch.encode_to_vec().into(),
-                self.replica.pending.in_flight(),
-                false,
-                |_| {},
-            )
+            .propose_until_settled((epoch, number), batch.encode_to_vec().into(), in_flight, false, |_| {})
             .await;
-        let Some(response) = responses.pop() else { return };
-        match response.await.map(|response| response.outcome) {
-            Ok(roster_outcome::Kind::NodeEpoch(granted)) => {
-                tracing::info!(epoch = granted.epoch, "this node is up in the cluster");
-            }
-            Ok(roster_outcome::Kind::Conflict(conflict)) => {
-                tracing::error!(reason = conflict.reason, "the cluster refuses this node; give it another node.name");
-                sleep(self.config.node_timeout).await;
-            }
-            Ok(other) => tracing::warn!(?other, "unexpected outcome for node registration"),
-            Err(_) => {}
-        }
+        responses.pop()?.await.ok().map(|response| response.outcome)
     }
 
     /// Returns whether this node is being removed and holds no shards any more.

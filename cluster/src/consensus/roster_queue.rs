@@ -18,7 +18,6 @@ use tokio::time::timeout;
 use crate::consensus::changes::{ChangeStatus, ChangeTracker};
 use crate::consensus::error::ClusterError;
 use crate::consensus::lease::NodeLeases;
-use crate::consensus::legacy;
 use crate::consensus::propose::{BatchSequencer, OutgoingBatch, ProposalSource};
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
@@ -187,10 +186,9 @@ impl ProposalSource for RosterQueue {
         commands.extend(self.replica.pending.take_abandoned_claims());
         self.config.meters.roster.batch_size.record(commands.len() as f64);
         let node = self.replica.node_id().0;
-        let level = self.replica.roster().level();
         let deadline_ms = self.batch_deadline(oldest_proposed_at);
         let proposed_at_ms = Some(self.connections_open_at_ms(oldest_proposed_at));
-        let mut batch = RosterBatch {
+        let batch = RosterBatch {
             node,
             node_epoch: epoch.0,
             number,
@@ -200,7 +198,6 @@ impl ProposalSource for RosterQueue {
             wall_time_ms: 0,
             in_flight_before,
         };
-        legacy::downgrade_batch(level, &mut batch);
         // The end of an epoch abandons the batches in flight. If it has ended before `start`, it has missed this one.
         if self.replica.epoch().get() != epoch {
             self.replica.pending.abandon();

@@ -15,14 +15,13 @@ use rollcall_schema::node::TakeOverRequest;
 use rollcall_schema::roster::{
     Claim, ClaimGranted, Reason, Release, RosterCommand, SessionWill, roster_command, roster_outcome,
 };
-use rollcall_state::roster::level::{REGISTERED_DEVICES, SETTLED_INBOXES};
 use rollcall_state::roster::{ReplacedConnection, RosterSession};
 use rollcall_util::clock::boottime;
 use rollcall_util::future::join_optional;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::commands::unexpected_outcome;
-use super::{ConnectAttempt, InboxGrant, Sessions, legacy};
+use super::{ConnectAttempt, InboxGrant, Sessions};
 use crate::consensus::error::ClusterError;
 use crate::consensus::peer_monitor::silence_until_lease_expiry;
 use crate::replica::pending::{ClaimGuard, RosterResponse, release_before_connack};
@@ -114,10 +113,6 @@ impl Sessions {
         mut claim: Claim,
         attempt: Option<&ConnectAttempt>,
     ) -> Result<ClaimOutcome, ClusterError> {
-        // Below this level, the roster cannot record that the session belongs to a device.
-        if claim.device && !self.commands.wait_for_feature_level(REGISTERED_DEVICES).await {
-            return Err(ClusterError::FeatureLevelTooLow);
-        }
         if claim.will.as_ref().is_some_and(|will| self.exceeds_will_budget(claim.client_id(), will)) {
             return Err(ClusterError::DiskFull);
         }
@@ -195,8 +190,7 @@ impl Sessions {
         let roster = self.replica.roster();
         let replicas = roster.shards().placement(shard).into_iter().flat_map(|placement| &placement.members);
         let running_count = replicas.filter(|node| !roster.nodes().is_down(NodeId(**node))).count();
-        roster.level() >= SETTLED_INBOXES
-            && roster.sessions().get(claim.client_id()).is_some_and(|session| session.durable)
+        roster.sessions().get(claim.client_id()).is_some_and(|session| session.durable)
             && (running_count >= MIN_REDUNDANT_REPLICAS
                 || roster.nodes().iter().filter(|node| !node.leaving).count() == 1)
     }
@@ -369,7 +363,6 @@ impl Sessions {
             let has_subscriptions = |session: &RosterSession| !session.subscriptions.is_empty();
             let has_moved = granted.session_present && roster.sessions().get(client_id).is_some_and(has_subscriptions);
             let will = roster.wills().are_earlier_delivered(client_id, granted.epoch());
-            let will = legacy::ignore_untracked_wills(roster.level(), will);
             (has_moved, will)
         };
         if let Some(is_delivered) = will {

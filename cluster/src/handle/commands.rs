@@ -37,13 +37,6 @@ impl RosterCommands {
             Ok(Err(_)) | Err(_) => Err(ClusterError::Timeout),
         }
     }
-
-    /// Implements [`Cluster::wait_for_feature_level`](super::Cluster::wait_for_feature_level).
-    pub(super) async fn wait_for_feature_level(&self, level: u32) -> bool {
-        let Self { config, replica, .. } = self;
-        let is_reached = |_: &LogIndex| replica.roster().level() >= level;
-        timeout(config.claim_timeout, replica.applied().wait_for(is_reached)).await.is_ok()
-    }
 }
 
 /// Logs an outcome that the command cannot have, and converts it to an error.

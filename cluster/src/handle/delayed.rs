@@ -8,7 +8,6 @@ use rollcall_schema::node::delayed_messages_request::Selection;
 use rollcall_schema::node::{DelayedMessagesReply, DelayedMessagesRequest};
 use rollcall_schema::shard::{CancelDelayed, DelayDetails, DelayMessage, DelayedLimits, shard_command};
 use rollcall_state::delayed::{DELAYED_SHARD, DelayedId, DelayedMessage, to_delayed_body};
-use rollcall_state::roster::level::DELAYED_MESSAGES;
 use rollcall_state::shard_map::slot_of;
 use tokio::time::timeout;
 use tonic::Code;
@@ -57,11 +56,6 @@ pub struct DelayedMessages {
 }
 
 impl DelayedMessages {
-    /// Returns whether all nodes can store delayed messages.
-    pub fn is_available(&self) -> bool {
-        self.replica.topology().level >= DELAYED_MESSAGES
-    }
-
     /// Returns the limits that apply to the messages which arrive through this node.
     pub fn limits(&self) -> DelayedLimits {
         let configured = self.config.delayed_limits;
@@ -69,7 +63,7 @@ impl DelayedMessages {
         DelayedLimits { max_bytes, ..configured }
     }
 
-    /// Submits a message to [`DELAYED_SHARD`]. Check [`Self::is_available`] and the room in that shard first.
+    /// Submits a message to [`DELAYED_SHARD`]. Check the room in that shard first.
     pub fn store(&self, message: &Message, details: DelayDetails) -> ShardResponseFuture {
         let delay_ms = u64::from(details.delay_secs) * 1_000 + LOG_TIME_MARGIN_MS;
         // A user must not get a larger share of the limits by changing its client id.
@@ -94,9 +88,6 @@ impl DelayedMessages {
         after: Option<DelayedId>,
         limit: usize,
     ) -> Result<DelayedPage, ClusterError> {
-        if !self.is_available() {
-            return Ok(DelayedPage::default());
-        }
         let request = DelayedMessagesRequest {
             index: self.shards.read_index(DELAYED_SHARD).await?.0,
             selection: match selection {
@@ -147,7 +138,7 @@ impl DelayedMessages {
     /// # Errors
     /// [`ClusterError`] if the shard does not respond. The messages may still be cancelled then.
     pub async fn cancel(&self, ids: Vec<DelayedId>) -> Result<u64, ClusterError> {
-        if ids.is_empty() || !self.is_available() {
+        if ids.is_empty() {
             return Ok(0);
         }
         let cancel = CancelDelayed { ids: ids.into_iter().map(Into::into).collect() };

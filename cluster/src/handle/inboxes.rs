@@ -13,7 +13,7 @@ use rollcall_schema::shard::{
     shard_outcome,
 };
 use rollcall_state::message::{self, QueueStamp, to_stamped_body};
-use rollcall_state::roster::{RosterSession, level};
+use rollcall_state::roster::RosterSession;
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::time::timeout;
 
@@ -62,7 +62,7 @@ impl Inboxes {
             settled_epoch: granted.settled_epoch,
             roster_index: roster_index.0,
             limits,
-            keeps_expiry: !is_internal && self.replica.roster().level() >= level::EXPIRY_AFTER_CRASH,
+            keeps_expiry: !is_internal,
         };
         let response = self.shards.submit(shard, shard_command::Kind::Open(open)).await?;
         if !matches!(response.outcome, shard_outcome::Kind::Opened(_)) {
@@ -104,7 +104,7 @@ impl Inboxes {
         if targets.is_empty() {
             return Vec::new();
         }
-        let body = self.encode_inbox_body(message, targets.iter().flat_map(|shard| &shard.targets));
+        let body = Self::encode_inbox_body(message, targets.iter().flat_map(|shard| &shard.targets));
         let expires_in_ms = remaining_lifetime_ms(message);
         let is_accepted = source == PublishSource::DelayQueue;
         let enqueue = |ShardTargets { shard, targets }| {
@@ -127,7 +127,7 @@ impl Inboxes {
         read_point: Option<RetainedReadPoint>,
     ) -> ShardResponseFuture {
         let target = InboxTarget::for_delivery(client_id, incarnation, delivery);
-        let message = self.encode_inbox_body(&delivery.message, [&target]);
+        let message = Self::encode_inbox_body(&delivery.message, [&target]);
         let expires_in_ms = remaining_lifetime_ms(&delivery.message);
         let copy_as_of = read_point.map_or(0, |read_point| read_point.index.0);
         let enqueue = Enqueue { message, targets: vec![target], expires_in_ms, copy_as_of, ..Enqueue::default() };
@@ -149,7 +149,7 @@ impl Inboxes {
         let body = if targets.is_empty() {
             Bytes::new()
         } else {
-            self.encode_inbox_body(message, targets.iter().flat_map(|shard| &shard.targets))
+            Self::encode_inbox_body(message, targets.iter().flat_map(|shard| &shard.targets))
         };
         let receive_qos2 = ReceiveQos2 {
             client_id: message.publisher.to_string(),
@@ -164,8 +164,8 @@ impl Inboxes {
     }
 
     /// Encodes a message for storage in inboxes, stamped with the current time.
-    fn encode_inbox_body<'a>(&self, message: &Message, targets: impl IntoIterator<Item = &'a InboxTarget>) -> Bytes {
-        let nonce = nonce_for(&self.replica, targets);
+    fn encode_inbox_body<'a>(message: &Message, targets: impl IntoIterator<Item = &'a InboxTarget>) -> Bytes {
+        let nonce = nonce_for(targets);
         to_stamped_body(message, QueueStamp { queued_at_ms: wall_ms(), nonce, is_placeholder: false })
     }
 

@@ -8,14 +8,11 @@ use rollcall_schema::roster::{
     ConnectionLimits, ErasePresence, ExpectedValue, RegistryTransaction, SetRegistryEntry, roster_command,
     roster_outcome,
 };
-use rollcall_state::roster::level::{
-    DEVICE_PRESENCE, REGISTERED_CLIENTS, REGISTRY, REGISTRY_TRANSACTIONS, upgrade_advice,
-};
 use rollcall_util::watch::WatchExt as _;
 use tokio::time::timeout;
 
+use super::OperationError;
 use super::commands::{RosterCommands, unexpected_outcome};
-use super::{OperationError, legacy};
 use crate::consensus::changes::ChangeStatus;
 use crate::consensus::error::ClusterError;
 use crate::consensus::groups::RaftGroups;
@@ -48,17 +45,9 @@ impl Registry {
     /// Returns only after every node that may accept clients has applied the change.
     ///
     /// # Errors
-    /// [`OperationError::Rejected`] if some node's version does not support the registry yet, or the entry does not
-    /// have the expected value. [`OperationError::Unavailable`] if the cluster did not confirm it.
+    /// [`OperationError::Rejected`] if the entry does not have the expected value.
+    /// [`OperationError::Unavailable`] if the cluster did not confirm it.
     pub async fn set_entry(&self, command: SetRegistryEntry) -> Result<bool, OperationError> {
-        if !self
-            .commands
-            .wait_for_feature_level(if command.client.is_some() { REGISTERED_CLIENTS } else { REGISTRY })
-            .await
-        {
-            let reason = "not every node's version knows the registry: upgrade them all (GET /api/v1/cluster, `level`)";
-            return Err(OperationError::Rejected(reason.into()));
-        }
         let response = self.commands.proposals.propose_tracked(roster_command::Kind::SetRegistryEntry(command)).await?;
         match &response.outcome {
             roster_outcome::Kind::RegistryUpdated(registered) => {
@@ -72,25 +61,13 @@ impl Registry {
 
     /// Like [`Self::set_entry`], for several different entries. All of them change together, or none does.
     ///
-    /// At older feature levels, the transaction's limits change in a second step.
-    ///
     /// # Errors
     /// As [`Self::set_entry`].
-    pub async fn commit(&self, mut transaction: RegistryTransaction) -> Result<(), OperationError> {
-        if !self.commands.wait_for_feature_level(REGISTRY_TRANSACTIONS).await {
-            let advice = upgrade_advice(REGISTRY_TRANSACTIONS);
-            return Err(OperationError::Rejected(format!(
-                "this needs feature level {REGISTRY_TRANSACTIONS}: {advice}"
-            )));
-        }
-        let later_limits = legacy::take_unsupported_limits(self.replica.roster().level(), &mut transaction);
+    pub async fn commit(&self, transaction: RegistryTransaction) -> Result<(), OperationError> {
         let command = roster_command::Kind::RegistryTransaction(transaction);
         let response = self.commands.proposals.propose_tracked(command).await?;
         match response.outcome {
             roster_outcome::Kind::Done(_) => {
-                if let Some(limits) = later_limits {
-                    self.set_limits(limits).await?;
-                }
                 Ok(self.commands.wait_for_barrier(response.index).await.map_err(|_| ClusterError::BarrierTimeout)?)
             }
             roster_outcome::Kind::Conflict(conflict) => Err(OperationError::Rejected(conflict.reason)),
@@ -147,13 +124,9 @@ impl Registry {
     /// Erases an offline client from the history of all nodes.
     ///
     /// # Errors
-    /// [`OperationError::Rejected`] if it is online, or some node's version cannot do that.
+    /// [`OperationError::Rejected`] if it is online.
     /// [`OperationError::Unavailable`] if the cluster did not confirm it.
     pub async fn erase_presence(&self, erase: ErasePresence) -> Result<(), OperationError> {
-        if !self.commands.wait_for_feature_level(DEVICE_PRESENCE).await {
-            let reason = "not every node's version can erase history: upgrade them all (GET /api/v1/cluster, `level`)";
-            return Err(OperationError::Rejected(reason.into()));
-        }
         match self.commands.proposals.propose_tracked(roster_command::Kind::ErasePresence(erase)).await?.outcome {
             roster_outcome::Kind::Done(_) => Ok(()),
             roster_outcome::Kind::Conflict(conflict) => Err(OperationError::Rejected(conflict.reason)),

@@ -90,7 +90,7 @@ impl RetainedStore {
             message: to_body(message),
             expires_in_ms: remaining_lifetime_ms(message),
             origin: None,
-            limits: self.replica.topology().retained_limits_of(shard, &self.config).map(|limits| room.restrict(limits)),
+            limits: Some(room.restrict(self.replica.topology().retained_limits_of(shard, &self.config))),
             copies: (!targets.is_empty()).then(|| RetainedCopies { targets, queued_at_ms: wall_ms() }),
         };
         let response = self.shards.retain(shard, retain, connection);
@@ -242,7 +242,6 @@ impl RetainedStore {
             let (mut page, end_slot) = self.try_read_retained_page(shard, filter, after, limit, read_point).await?;
             // A replica that has yet to split has more than the range.
             page.messages.retain(|message| range.contains(&message.topic));
-            page.lost_topics.retain(|topic| range.contains(topic));
             pages.push(page);
             let Some(next_slot) = end_slot.filter(|end| *end < range.end_slot) else { break };
             shard = timeout(self.config.claim_timeout, self.wait_for_shard_at(next_slot))
@@ -277,7 +276,6 @@ impl RetainedStore {
         read_point: RetainedReadPoint,
     ) -> Result<(RetainedMessagePage, Option<u32>), ClusterError> {
         let RetainedReadPoint { index, before, .. } = read_point;
-        // Older versions respond without a position.
         let before = Some(before).filter(|before| *before != 0);
         if let Some(replica) = self.shards.replica(shard)
             && timeout(self.config.claim_timeout, replica.wait_until_readable(index))
@@ -330,5 +328,5 @@ fn decode_retained_page(chunk: RetainedChunk, payloads: &PayloadPool) -> Retaine
         let message = from_wire(retained.message?, message::expires_at(retained.expires_in_ms, now))?;
         Some(Arc::new(payloads.share(message)))
     });
-    RetainedMessagePage { messages: messages.collect(), lost_topics: chunk.lost_topics, next: chunk.next_cursor }
+    RetainedMessagePage { messages: messages.collect(), next: chunk.next_cursor }
 }

@@ -12,7 +12,6 @@ use rollcall_schema::roster::{
     UnsubscribeCommand, WillId, roster_command, roster_outcome,
 };
 use rollcall_state::roster::RosterSession;
-use rollcall_state::roster::level::{REGISTRY, WILL_REVOCATION};
 
 use super::Inboxes;
 use super::commands::{RosterCommands, unexpected_outcome};
@@ -93,9 +92,6 @@ impl Sessions {
     /// # Errors
     /// [`ClusterError`] if the cluster did not confirm it. The event may or may not exist then.
     pub async fn record_rejected_certificate(&self, rejected: CertificateRejected) -> Result<(), ClusterError> {
-        if !self.commands.wait_for_feature_level(REGISTRY).await {
-            return Err(ClusterError::FeatureLevelTooLow);
-        }
         self.commands.proposals.propose(roster_command::Kind::CertificateRejected(rejected)).await.map(|_| ())
     }
 
@@ -188,11 +184,8 @@ impl Sessions {
     /// Discards those of the wills that are not due yet.
     ///
     /// # Errors
-    /// [`ClusterError`] if this node is declared down first, or a node is too old for it.
+    /// [`ClusterError`] if this node is declared down first.
     pub async fn revoke_wills(&self, wills: Vec<WillId>) -> Result<(), ClusterError> {
-        if !self.commands.wait_for_feature_level(WILL_REVOCATION).await {
-            return Err(ClusterError::FeatureLevelTooLow);
-        }
         let command = roster_command::Kind::RevokeWills(RevokeWills { wills });
         self.commands.proposals.propose_without_timeout(command).await.map(drop)
     }

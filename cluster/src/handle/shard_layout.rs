@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node::ShardSummary;
 use rollcall_schema::roster::{ResizeShards, ShardPlacement, roster_command};
-use rollcall_state::roster::level::{SHARD_SPLITS, upgrade_advice};
 use rollcall_state::roster::{AUTOMATIC_SHARD_COUNT, Roster};
 use rollcall_state::shard_map::ShardRange;
 
-use super::{ClusterStatus, Members, OperationError, legacy};
+use super::{ClusterStatus, Members, OperationError};
 use crate::membership::placement::{SplitObstacle, disk_capacity, split_obstacle};
 
 /// The shards of the cluster, and what the planner still has to do.
@@ -95,15 +94,6 @@ impl Members {
         let new_replicas = resize.replicas.filter(|replicas| *replicas != roster.shards().replicas());
         let refusal = resize.count.and_then(|count| reason_to_refuse_count(&roster, count));
         if let Some(reason) = refusal.or_else(|| self.reason_to_refuse_replicas(&roster, new_replicas?)) {
-            return Err(OperationError::Rejected(reason));
-        }
-        if legacy::is_redundant_resize(&roster, &resize, self.config.splits_automatically) {
-            return Ok(());
-        }
-        // A new cluster reaches the level within moments.
-        if !self.commands.wait_for_feature_level(SHARD_SPLITS).await {
-            let reason =
-                format!("changing shards needs feature level {SHARD_SPLITS}: {}", upgrade_advice(SHARD_SPLITS));
             return Err(OperationError::Rejected(reason));
         }
         self.commands.proposals.propose_tracked(roster_command::Kind::ResizeShards(resize)).await?;

@@ -7,7 +7,6 @@ use rollcall_proto::tenant;
 use rollcall_proto::tenant::Tenant;
 use rollcall_proto::topic;
 use rollcall_state::roster::NameConflict;
-use rollcall_state::roster::level::{TENANTS, upgrade_advice};
 use rollcall_state::tenants::DEFAULT_SHARE_DIVISOR;
 use rollcall_state::tenants::{TenantMode, TenantQuotas};
 use rollcall_util::clock::boottime;
@@ -29,8 +28,6 @@ const MAX_SWITCH_ATTEMPTS: usize = 8;
 /// Why tenants cannot be switched on.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum EnableTenantsError {
-    #[error("tenants need feature level {TENANTS}: {}", upgrade_advice(TENANTS))]
-    UpgradeNotFinalized,
     #[error("tenants cannot be switched on while {0} that begins with $tenant/: remove it first")]
     Session(NameConflict),
     #[error("tenants cannot be switched on while the topic {0:?} has a retained message: clear it first")]
@@ -113,10 +110,6 @@ impl Cluster {
     }
 
     async fn switch_tenants_on(&self) -> Result<(), EnableTenantsError> {
-        let is_finalized = self.roster().upgrade().permitted_level(TENANTS, self.replica().clock().now()) >= TENANTS;
-        if self.roster().level() < TENANTS && !(is_finalized && self.wait_for_feature_level(TENANTS).await) {
-            return Err(EnableTenantsError::UpgradeNotFinalized);
-        }
         for _ in 0..MAX_SWITCH_ATTEMPTS {
             match self.replica().tenant_mode() {
                 TenantMode::Off => {

@@ -6,12 +6,12 @@ use rollcall_state::roster::upgrade::{PendingUpgrade, finalize_command};
 use super::{ClusterStatus, OperationError, Registry};
 use crate::consensus::error::ClusterError;
 use crate::membership::upgrade::{MemberLevel, query_other_members, raise_level};
-use crate::transport::protocol::announced_feature_level;
+use crate::transport::protocol::supported_level;
 
 impl ClusterStatus {
     /// Returns what keeps the cluster below this version's feature level, or `None` if it has reached it.
     pub fn pending_upgrade(&self) -> Option<PendingUpgrade> {
-        self.replica.roster().upgrade().pending(announced_feature_level())
+        self.replica.roster().upgrade().pending(supported_level())
     }
 }
 
@@ -23,7 +23,7 @@ impl Registry {
     /// [`OperationError::Rejected`] if a member has an older version or does not respond.
     /// [`OperationError::Unavailable`] if the cluster did not confirm it.
     pub async fn finalize_upgrade(&self) -> Result<(), OperationError> {
-        let target = announced_feature_level();
+        let target = supported_level();
         if self.replica.roster().level() >= target {
             return Ok(());
         }

@@ -23,7 +23,7 @@ use crate::replica::RosterReplica;
 use crate::transport::identity::RecentCallers;
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
-use crate::transport::protocol::{PROTOCOL_VERSION, announced_feature_level};
+use crate::transport::protocol::{PROTOCOL_VERSION, supported_level};
 
 /// The delay between attempts to form or join a cluster.
 const BOOTSTRAP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -257,7 +257,7 @@ impl ClusterBootstrap {
             protocol_version: PROTOCOL_VERSION,
             member: Some(wire::RaftMember { id: self.replica.node_id().0, rpc_address, name }),
             forwarded: false,
-            max_feature_level: announced_feature_level(),
+            max_feature_level: supported_level(),
         };
         let Ok(mut client) = self.peers.client_at(address) else { return format!("{address} is not a valid address") };
         match timeout(self.config.rpc_timeout * 2, client.join(request)).await {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rollcall_schema::node::{self as wire, JoinReply, JoinRequest, Joined, NotLeader, join_reply};
 use rollcall_schema::roster::{NodeLeaving, NodeState, roster_command, roster_outcome};
-use rollcall_state::roster::level::INITIAL_LEVEL;
+use rollcall_state::roster::level::MIN_LEVEL;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -62,8 +62,8 @@ impl JoinHandler {
     /// Adds the new node to the roster group as a learner, unless its version is too old or its name is taken.
     async fn admit(&self, request: &JoinRequest) -> join_reply::Result {
         let Some(newcomer) = &request.member else { return rejection("the join request does not identify the node") };
-        let level = self.replica.roster().min_member_level();
-        if request.max_feature_level.max(INITIAL_LEVEL) < level {
+        let level = self.replica.roster().level().max(MIN_LEVEL);
+        if request.max_feature_level < level {
             return rejection(&format!("its version is too old: the cluster is at feature level {level}"));
         }
         if let Err(error) = self.resolve_name_conflict(newcomer).await {

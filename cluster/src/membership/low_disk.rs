@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node::PingReply;
-use rollcall_state::roster::level::LOW_DISK_WITHDRAWAL;
 use tokio::time::timeout;
 
 use super::watchdog::transfer_leadership;
@@ -71,11 +70,7 @@ impl LowDiskTask {
     /// Decides which shards can do without this node, and announces a change. Returns those shards if the disk is low.
     fn update_dispensable_shards(&mut self) -> BTreeMap<GroupId, QuorumWithRoom> {
         let Self { config, replica, disk_space, admission, .. } = self;
-        let mut quorums = BTreeMap::new();
-        // An older leader would hand its leadership to a replica that is withdrawn.
-        if replica.roster().level() >= LOW_DISK_WITHDRAWAL {
-            quorums = quorums_with_room(&self.peer_monitor.recent_replies(config.route_lease));
-        }
+        let quorums = quorums_with_room(&self.peer_monitor.recent_replies(config.route_lease));
         admission.set_dispensable(replica.node_id(), quorums.keys().copied().collect());
         let is_low = disk_space.is_low();
         let status = is_low.then(|| quorums.keys().copied().collect());

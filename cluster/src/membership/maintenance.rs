@@ -15,7 +15,6 @@ use rollcall_schema::roster::{
     SettlePresence, roster_command,
 };
 use rollcall_state::page_map::PAGE_COUNT;
-use rollcall_state::roster::level::{PRESENCE, SESSION_EXPIRY_LIMIT, ZONES};
 use rollcall_util::watch::WatchReceiverExt as _;
 use tokio::time::{sleep, timeout};
 use tracing::Instrument as _;
@@ -91,13 +90,12 @@ impl MaintenanceTask {
         next_page
     }
 
-    /// Records this node's zone in the roster if it has changed. It is not part of `NodeUp`, because a node registers
-    /// before the feature level allows zones.
+    /// Records this node's zone in the roster if it has changed.
     async fn report_zone(&self) {
         let zone = self.config.zone.as_deref().unwrap_or_default();
         let is_outdated = {
             let roster = self.replica.roster();
-            roster.level() >= ZONES && roster.nodes().get(self.replica.node_id()).is_some_and(|node| node.zone != zone)
+            roster.nodes().get(self.replica.node_id()).is_some_and(|node| node.zone != zone)
         };
         if is_outdated && self.replica.is_up() {
             self.try_propose(roster_command::Kind::SetZone(SetZone { zone: zone.to_owned() })).await;
@@ -111,7 +109,7 @@ impl MaintenanceTask {
         let is_outdated = {
             let roster = self.replica.roster();
             let node = roster.nodes().get(self.replica.node_id());
-            roster.level() >= SESSION_EXPIRY_LIMIT && node.is_some_and(|node| node.session_expiry_max_secs != max_secs)
+            node.is_some_and(|node| node.session_expiry_max_secs != max_secs)
         };
         if is_outdated && self.replica.is_up() {
             self.try_propose(roster_command::Kind::ReportExpiryLimit(ReportExpiryLimit { max_secs })).await;
@@ -168,7 +166,7 @@ impl MaintenanceTask {
     /// Copies this node's presence settings into the roster, with the longest retention of any node. It also emits the settled events that are due, and advances the
     /// oldest time of the history.
     async fn maintain_presence(&self) {
-        if self.replica.roster().level() < PRESENCE || !self.replica.is_up() {
+        if !self.replica.is_up() {
             return;
         }
         let own = self.config.presence.settings;
@@ -209,7 +207,7 @@ impl MaintenanceTask {
 
 /// Waits until the roster has a default grace time, so that the first clients of a new cluster get their settled events.
 ///
-/// The leader may be of an older version or have no `presence.grace`, so the wait ends after `max_wait`.
+/// The leader may have no `presence.grace`, so the wait ends after `max_wait`.
 pub(crate) async fn wait_for_presence_grace(replica: &RosterReplica, max_wait: Duration) {
     let mut applied = replica.applied();
     let has_grace =

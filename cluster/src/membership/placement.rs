@@ -18,7 +18,6 @@ use openraft::errors::{Fatal, RaftError};
 use rollcall_schema::roster::ShardPlacement;
 use rollcall_state::delayed::DELAYED_SHARD;
 use rollcall_state::roster::Roster;
-use rollcall_state::roster::level::BODY_FILES;
 use rollcall_storage::RepairMarker;
 use rollcall_util::clock::boottime;
 use tokio::time::Instant;
@@ -87,7 +86,6 @@ impl ShardManager {
     pub(crate) async fn run(mut self) {
         let mut ticker = self.replica.ticker(PLACEMENT_POLL_INTERVAL);
         loop {
-            self.raise_data_format().await;
             let placements = self.replica.roster().shards().placements().to_vec();
             let me = self.replica.node_id();
             self.retry_at.retain(|_, until| *until > Instant::now());
@@ -112,17 +110,6 @@ impl ShardManager {
                 has_work = true;
             }
             ticker.tick(has_work).await;
-        }
-    }
-
-    /// Switches to data format 2 once the feature level allows it. Each shard then migrates with its next snapshot.
-    async fn raise_data_format(&self) {
-        let bodies = self.groups.bodies();
-        if !bodies.detaches_snapshots()
-            && self.replica.roster().level() >= BODY_FILES
-            && let Err(error) = bodies.raise_format().await
-        {
-            tracing::warn!(%error, "failed to raise data format; will retry");
         }
     }
 

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use rollcall_schema::roster::{RaiseLevel, roster_command};
-use rollcall_state::roster::level::{INITIAL_LEVEL, REGISTRY};
+use rollcall_schema::roster::roster_command;
+use rollcall_state::roster::level::raise_commands;
 use rollcall_state::roster::upgrade::finalize_command;
 
 use crate::consensus::error::ClusterError;
@@ -15,7 +15,7 @@ use crate::consensus::roster_queue::RosterClient;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;
-use crate::transport::protocol::announced_feature_level;
+use crate::transport::protocol::supported_level;
 
 /// The members are asked for their levels once per this many maintenance ticks.
 const TICKS_PER_CHECK: u32 = 4;
@@ -43,7 +43,7 @@ impl FeatureLevelUpgrader {
         group: Arc<RaftGroup>,
         proposals: RosterClient,
     ) -> Self {
-        // Check at the first tick, so that a new cluster has all features immediately.
+        // Check at the first tick, so that a new cluster has all features soon.
         FeatureLevelUpgrader {
             config,
             replica,
@@ -62,7 +62,7 @@ impl FeatureLevelUpgrader {
         if !replica.is_up() {
             return;
         }
-        let level = announced_feature_level();
+        let level = supported_level();
         let finalize_after_ms = config.finalize_after.map(|wait| wait.as_millis() as u64);
         let now = replica.clock().now();
         let command = replica.roster().upgrade().report_command(replica.node_id(), level, finalize_after_ms, now);
@@ -81,13 +81,12 @@ impl FeatureLevelUpgrader {
     /// A member that does not respond counts as outdated, because it may come back with its old version.
     pub(crate) async fn tick(&mut self) {
         let replica = &self.replica;
-        // Until then it may be replaying the start of its log, where every cluster looks new.
         if !replica.is_up() {
             return;
         }
         let now = replica.clock().now();
         let level = replica.roster().level();
-        let permitted = replica.roster().upgrade().permitted_level(announced_feature_level(), now);
+        let permitted = replica.roster().upgrade().permitted_level(supported_level(), now);
         self.ticks = self.ticks.wrapping_add(1);
         if level >= permitted || !self.ticks.is_multiple_of(TICKS_PER_CHECK) {
             return;
@@ -121,14 +120,13 @@ pub(crate) async fn raise_level(
     proposals: &RosterClient,
     target: u32,
 ) -> Result<(), ClusterError> {
+    // This comes first, so that the next leader completes what this one has begun.
+    if replica.roster().upgrade().finalized_level() < target {
+        proposals.propose(roster_command::Kind::SetRegistryEntry(finalize_command(target))).await?;
+    }
     let level = replica.roster().level();
-    for next in level + 1..=target {
-        // This comes as early as the registry allows, so that the next leader completes what this one has begun.
-        let is_unfinalized = next > REGISTRY && replica.roster().upgrade().finalized_level() < target;
-        if is_unfinalized {
-            proposals.propose(roster_command::Kind::SetRegistryEntry(finalize_command(target))).await?;
-        }
-        proposals.propose(roster_command::Kind::RaiseLevel(RaiseLevel { level: next })).await?;
+    for command in raise_commands(level, target) {
+        proposals.propose(command).await?;
     }
     tracing::info!(feature_level = target, "raised feature level");
     Ok(())
@@ -152,7 +150,7 @@ pub(crate) async fn query_other_members(
     let queries = others.map(|(id, MemberInfo { rpc_address, name })| async move {
         let address = groups.addresses().lookup_or(id, &rpc_address);
         let response = peers.ping(id, &address, config.rpc_timeout).await;
-        MemberLevel { name, level: response.map(|reply| reply.max_feature_level.max(INITIAL_LEVEL)) }
+        MemberLevel { name, level: response.map(|reply| reply.max_feature_level) }
     });
     join_all(queries).await
 }

@@ -8,7 +8,6 @@ use std::time::Duration;
 use rollcall_schema::ids::GroupId;
 use rollcall_schema::roster::{ConnectionLimits, NodePresenceConfig, PresenceSettings};
 use rollcall_schema::shard::{DelayedLimits, InboxLimits, RetainedLimits};
-use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_state::shard_map::ShardMap;
 use rollcall_state::shared_group::SharedGroupDefaults;
 
@@ -156,14 +155,10 @@ impl ClusterNodeConfig {
 
     /// Returns one shard's share of the limits on retained messages, plus an eighth if there are several, because topics
     /// are not spread evenly.
-    ///
-    /// Returns `None` below the feature level that has these limits, because older replicas would keep what newer ones
-    /// reject.
-    pub(crate) fn retained_limits_of(&self, shard: GroupId, map: &ShardMap, level: u32) -> Option<RetainedLimits> {
+    pub(crate) fn retained_limits_of(&self, shard: GroupId, map: &ShardMap) -> RetainedLimits {
         let range = map.range_of(shard);
         let share = |total: u64| if map.shard_count() <= 1 { total } else { range.share_of(total + total / 8) };
         let RetainedLimits { max_messages, max_bytes } = self.retained_limits;
-        (level >= ORDERED_TAKEOVER)
-            .then(|| RetainedLimits { max_messages: share(max_messages), max_bytes: share(max_bytes) })
+        RetainedLimits { max_messages: share(max_messages), max_bytes: share(max_bytes) }
     }
 }

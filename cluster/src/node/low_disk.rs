@@ -45,17 +45,8 @@ pub(crate) struct ReplicaAdmission {
     incoming_bytes: Arc<Mutex<u64>>,
     /// When each shard was last refused, unless it has been admitted since.
     refused_at: Mutex<BTreeMap<GroupId, Instant>>,
-    /// The last report of each other node that is up. It is `None` for a version that sends none.
-    peer_disks: RwLock<BTreeMap<NodeId, Option<DiskReport>>>,
-}
-
-/// What this node knows about a node's disk.
-pub(crate) enum KnownDisk {
-    Reported(DiskReport),
-    /// The node responds, but its version does not report its free space.
-    OlderVersion,
-    /// The node is not up, or has not answered a ping yet.
-    NotReported,
+    /// The last report of each other node that is up.
+    peer_disks: RwLock<BTreeMap<NodeId, DiskReport>>,
 }
 
 /// A replica has no room for what its leader has sent.
@@ -119,7 +110,7 @@ impl ReplicaAdmission {
     }
 
     /// Records what another node has reported about its disk.
-    pub(crate) fn set_peer_disk(&self, node: NodeId, report: Option<DiskReport>) {
+    pub(crate) fn set_peer_disk(&self, node: NodeId, report: DiskReport) {
         self.peer_disks.write().insert(node, report);
     }
 
@@ -129,27 +120,22 @@ impl ReplicaAdmission {
         self.dispensable.write().remove(&node);
     }
 
-    /// Returns what is known about the disk of any node.
-    pub(crate) fn disk_of(&self, node: NodeId) -> KnownDisk {
+    /// Returns the last report about the disk of any node, unless it is not up or has not answered a ping yet.
+    pub(crate) fn disk_of(&self, node: NodeId) -> Option<DiskReport> {
         if node == self.disk_space.node_id() {
-            return KnownDisk::Reported(self.local_disk_report());
+            return Some(self.local_disk_report());
         }
-        match self.peer_disks.read().get(&node) {
-            Some(Some(report)) => KnownDisk::Reported(report.clone()),
-            Some(None) => KnownDisk::OlderVersion,
-            None => KnownDisk::NotReported,
-        }
+        self.peer_disks.read().get(&node).cloned()
     }
 
     /// Returns whether a node has recently had no room for a shard.
     pub(crate) fn has_refused(&self, node: NodeId, shard: GroupId) -> bool {
-        matches!(self.disk_of(node), KnownDisk::Reported(report) if report.refused_shards.contains(&shard.0))
+        self.disk_of(node).is_some_and(|report| report.refused_shards.contains(&shard.0))
     }
 
     /// Returns the other nodes for which [`Self::has_refused`] is true.
     pub(crate) fn peers_that_refused(&self, shard: GroupId) -> Vec<NodeId> {
-        let has_refused =
-            |report: &Option<DiskReport>| report.iter().any(|report| report.refused_shards.contains(&shard.0));
+        let has_refused = |report: &DiskReport| report.refused_shards.contains(&shard.0);
         self.peer_disks.read().iter().filter(|(_, report)| has_refused(report)).map(|(node, _)| *node).collect()
     }
 
@@ -157,10 +143,7 @@ impl ReplicaAdmission {
     pub(crate) fn room_for_shard(&self, shard: GroupId, members: impl Iterator<Item = NodeId>) -> u64 {
         let is_withdrawn =
             |node: NodeId| self.disk_space.is_low_on_any([node]) && self.dispensable_shards(node).contains(&shard);
-        let room_on = |node| match self.disk_of(node) {
-            KnownDisk::Reported(report) => Some(room_for_messages(&report)),
-            KnownDisk::OlderVersion | KnownDisk::NotReported => None,
-        };
+        let room_on = |node| self.disk_of(node).map(|report| room_for_messages(&report));
         members.filter(|node| !is_withdrawn(*node)).filter_map(room_on).min().unwrap_or(u64::MAX)
     }
 

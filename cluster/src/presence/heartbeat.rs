@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rollcall_schema::roster::roster_command;
-use rollcall_state::roster::level::DEVICE_PRESENCE;
 
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::roster_queue::RosterClient;
@@ -48,7 +47,7 @@ impl PresenceHeartbeat {
         let is_up = self.replica.is_up();
         let next_check_ms = self.presence.now_ms() + CHECK_INTERVAL.as_millis() as u64;
         let roster = self.replica.roster();
-        let node = roster.nodes().get(self.replica.node_id()).filter(|_| is_up && roster.level() >= DEVICE_PRESENCE);
+        let node = roster.nodes().get(self.replica.node_id()).filter(|_| is_up);
         node.is_some_and(|node| {
             let is_overdue = next_check_ms.abs_diff(node.alive_at_ms) >= report.heartbeat_interval_ms;
             node.presence != Some(report) || (is_overdue && (is_leader || node.connections > 0))

@@ -6,7 +6,6 @@ use std::time::Duration;
 use rollcall_presence::{PresenceStore, SizeRelief, StorePosition};
 use rollcall_schema::ids::Seq;
 use rollcall_schema::roster::{ErasePresence, ExpirePresence, roster_command};
-use rollcall_state::roster::level::DEVICE_PRESENCE;
 
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::roster_queue::RosterClient;
@@ -82,8 +81,7 @@ impl SizeLimiter {
     /// Has all nodes drop about this share of the history. Returns whether more could be dropped.
     async fn drop_share(&self, share: f64, used_bytes: u64) -> Result<bool, HistoryError> {
         let history = &self.presence;
-        let may_erase = history.replica.roster().level() >= DEVICE_PRESENCE;
-        let planning = history.query(move |view| Ok((view.plan_size_relief(share, may_erase)?, view.now_ms())));
+        let planning = history.query(move |view| Ok((view.plan_size_relief(share)?, view.now_ms())));
         let (command, has_more) = match planning.await? {
             (SizeRelief::OneTimeClients(one_time), _) => {
                 tracing::warn!(

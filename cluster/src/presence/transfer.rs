@@ -72,7 +72,7 @@ pub(super) async fn fetch_older_history(
             Err(error @ FetchError::Store(_)) => {
                 tracing::warn!(node, %error, "failed to store a copy of the presence history")
             }
-            // This is normal for a node that is stopping, or runs an older version.
+            // This is normal for a node that is stopping.
             Err(error) => tracing::debug!(node, %error, "failed to fetch the presence history"),
         }
     }

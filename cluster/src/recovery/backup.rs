@@ -18,7 +18,6 @@ use futures_util::stream::BoxStream;
 use rollcall_presence::PresenceExport;
 use rollcall_schema::backup::backup_record::Kind;
 use rollcall_schema::backup::{BackupAudit, BackupEnd, BackupEvents, BackupGroup, BackupHeader};
-use rollcall_state::roster::level::PRESENCE;
 use rollcall_util::clock::wall_ms;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -68,7 +67,7 @@ pub struct ClusterBackup {
     /// One per group, starting with the roster.
     parts: Vec<RaftGroupBackupStream>,
     /// This node's presence history, as of an event before the frozen states.
-    presence: Option<PresenceExport>,
+    presence: PresenceExport,
 }
 
 impl ClusterBackup {
@@ -80,7 +79,7 @@ impl ClusterBackup {
         access: &Arc<LeaderAccess>,
         history: &Arc<PresenceHistory>,
     ) -> Result<ClusterBackup, BackupPauseError> {
-        let presence = export_presence(history).await.map_err(CaptureError::Presence).map_err(BackupPauseError)?;
+        let presence = history.export().await.map_err(CaptureError::Presence).map_err(BackupPauseError)?;
         let mut attempt = 1;
         loop {
             match capture_all_groups(access).await {
@@ -101,14 +100,6 @@ impl ClusterBackup {
             sleep(MAX_RETRY_DELAY.mul_f64(rand::random())).await;
         }
     }
-}
-
-/// Starts a copy of the presence history. Older versions could not restore it, so it is left out during an upgrade.
-async fn export_presence(history: &Arc<PresenceHistory>) -> Result<Option<PresenceExport>, HistoryError> {
-    if history.replica.roster().level() < PRESENCE {
-        return Ok(None);
-    }
-    history.export().await.map(Some)
 }
 
 /// Pauses all groups, and resumes them once every leader has frozen its state.
@@ -167,7 +158,7 @@ impl ClusterBackup {
             group_count: parts.len() as u32,
         };
         output.write_record(Kind::Header(header)).await?;
-        write_events(&replica, presence.as_ref().map(|export| export.position().seq), seq, output).await?;
+        write_events(&replica, presence.position().seq, seq, output).await?;
         for mut part in parts {
             let group = BackupGroup { number: part.group.0, index: part.index.0, seq: part.seq.0 };
             output.write_record(Kind::Group(group)).await?;
@@ -176,9 +167,7 @@ impl ClusterBackup {
                 output.write_record(Kind::State(chunk)).await?;
             }
         }
-        if let Some(export) = presence {
-            write_presence(export, output).await?;
-        }
+        write_presence(presence, output).await?;
         while let Some(audit) = audit_log.next().await {
             output.write_record(Kind::Audit(audit)).await?;
         }
@@ -199,12 +188,12 @@ async fn write_presence(mut export: PresenceExport, output: &mut BackupOutput) -
 /// history, which needs all later ones.
 async fn write_events(
     replica: &Arc<RosterReplica>,
-    presence_seq: Option<Seq>,
+    presence_seq: Seq,
     until: Seq,
     output: &mut BackupOutput,
 ) -> io::Result<()> {
     let before_first = replica.feed().first().previous();
-    let mut after = presence_seq.map_or(before_first, |seq| seq.min(before_first));
+    let mut after = presence_seq.min(before_first);
     let mut has_started = false;
     while after < until {
         let replica = replica.clone();
@@ -213,7 +202,7 @@ async fn write_events(
         events.retain(|(seq, _)| *seq <= until.0);
         let Some((first, _)) = events.first() else { break };
         let first_seq = *first;
-        let is_needed_missing = presence_seq.is_some_and(|seq| !has_started && first_seq > seq.next().0);
+        let is_needed_missing = !has_started && first_seq > presence_seq.next().0;
         if is_needed_missing || (has_started && first_seq != after.next().0) {
             return Err(io::Error::other("events were deleted while they were read: raise events.max_stored"));
         }

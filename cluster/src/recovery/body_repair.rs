@@ -18,7 +18,6 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use rollcall_schema::ids::NodeId;
 use rollcall_schema::node::{ReadBodiesReply, ReadBodiesRequest};
-use rollcall_state::roster::level::{DISCARD_LOST_BODIES, upgrade_advice};
 use rollcall_util::retry::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -41,8 +40,6 @@ const FIRST_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// A reply ends with the body that reaches this size.
 const MAX_REPLY_BYTES: usize = 4 << 20;
-/// How many topics and queues the log names for the messages that cannot be repaired.
-const MAX_NAMED_HOLDERS: usize = 10;
 const READ_BODIES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers another replica's request for bodies.
@@ -205,17 +202,6 @@ impl BodyRepairTask {
                 "{count} of its messages may be on a replica that does not respond: start that node, or remove it"
             )));
         };
-        if self.replica.roster().level() < DISCARD_LOST_BODIES {
-            replica.mark_lost(&missing_ids);
-            let shard = replica.shard().clone();
-            let is_missing = move |id| missing_ids.contains(&id);
-            let (topics, inboxes) = run_blocking(move || shard.holders_of(is_missing, MAX_NAMED_HOLDERS)).await?;
-            return Err(io::Error::other(format!(
-                "no other replica has sent {count} of its messages, which hold up backups, the retained messages on \
-                 {topics:?} and the queues {inboxes:?}. To give them up, {}",
-                upgrade_advice(DISCARD_LOST_BODIES)
-            )));
-        }
         // A file that someone has moved may come back intact.
         if let Some(path) = replica.path_of_missing_file(first_id) {
             return Err(io::Error::other(format!(

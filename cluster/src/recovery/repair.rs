@@ -83,9 +83,7 @@ pub(crate) async fn set_aside_if_replicated(
 /// A node of the same cluster is one that has this node's random id as a member. Neither the cluster's name nor its id
 /// would prove that: a restored backup has both.
 fn intact_members(replies: &[SurveyReply]) -> impl Iterator<Item = &SurveyReply> {
-    // An older version shows the membership only through the voters.
-    let has_member = |reply: &SurveyReply| reply.is_caller_member.unwrap_or(!reply.shared_groups.is_empty());
-    replies.iter().filter(move |reply| reply.is_intact && has_member(reply))
+    replies.iter().filter(|reply| reply.is_intact && reply.is_caller_member == Some(true))
 }
 
 /// Returns for each of this node's groups how many of its voters are intact, and how many it has.

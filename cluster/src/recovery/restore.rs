@@ -23,7 +23,6 @@ use rollcall_schema::backup::backup_record::Kind;
 use rollcall_schema::backup::{BackupAudit, BackupEvents, BackupGroup, BackupHeader};
 use rollcall_schema::ids::{GroupId, LogTime, NodeId};
 use rollcall_state::roster::Roster;
-use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_storage::{
     DataDir, DataDirError, EventLog, EventLogError, EventLogOptions, RaftLog, RaftLogError, SnapshotStore,
     SnapshotStoreError, StoredSnapshot, data_entries,
@@ -39,6 +38,7 @@ use crate::recovery::backup::{BackupReadError, BackupRecords};
 use crate::recovery::recover::{
     OfflineStorage, RecoverError, RecoveryTarget, RestoredCluster, data_dir_identity, random_node_id,
 };
+use crate::transport::protocol::supported_level;
 use nodes::ReplicaPlacement;
 pub use nodes::{NodeReport, RestoreNodes, RestoreNodesError};
 use snapshots::{SnapshotImporter, snapshot_log_id};
@@ -50,7 +50,8 @@ pub enum RestoreError {
     #[error(transparent)]
     Backup(#[from] BackupReadError),
     #[error(
-        "it is of a cluster at feature level {found}, this version knows {MAX_SUPPORTED_LEVEL}: use a newer version of the program"
+        "it is of a cluster at feature level {found}, this version knows {}: use a newer version of the program",
+        supported_level()
     )]
     NewerLevel { found: u32 },
     #[error("it is inconsistent ({0}): use another copy, or an older backup")]
@@ -164,7 +165,7 @@ pub fn verify<R: Read>(mut backup: BackupRecords<R>) -> Result<(), RestoreError>
 
 fn check_level(header: &BackupHeader) -> Result<(), RestoreError> {
     let found = header.feature_level;
-    if found > MAX_SUPPORTED_LEVEL { Err(RestoreError::NewerLevel { found }) } else { Ok(()) }
+    if found > supported_level() { Err(RestoreError::NewerLevel { found }) } else { Ok(()) }
 }
 
 /// Removes what a failed restore has written. That is all data in the directory, because it was empty before.
@@ -195,8 +196,6 @@ fn write_data_dir<R: Read>(
     shards: Option<NonZeroU32>,
     hooks: &mut impl RestoreHooks,
 ) -> Result<ImportedBackup, RestoreError> {
-    // A restore finalizes an upgrade, so no older version will open the directory.
-    dir.format().enable_body_files()?;
     let mut snapshots = SnapshotImporter::new(&dir, encode_membership(&placeholder_membership(node)?))?;
     let audit_log = import_records(&dir, &mut backup, &mut snapshots, &node.node_name, nodes)?;
     hooks.store_audit_log(audit_log)?;

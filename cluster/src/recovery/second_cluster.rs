@@ -134,9 +134,8 @@ async fn hello_with_witnesses(
 fn confirmed_former_cluster(config: &ClusterNodeConfig, replies: &HelloReplies) -> Option<String> {
     let mut witnesses_by_cluster: BTreeMap<u64, BTreeSet<NodeId>> = BTreeMap::new();
     for (address, reply) in replies {
-        // Older versions omit the name.
-        let has_same_name = reply.predecessor_name.as_ref().is_none_or(|name| *name == config.node_name);
-        if reply.has_quorum && reply.has_predecessor && has_same_name {
+        let has_same_name = reply.predecessor_name.as_ref() == Some(&config.node_name);
+        if reply.has_quorum && has_same_name {
             let witnesses = witnesses_by_cluster.entry(reply.cluster_id).or_default();
             witnesses.insert(reply.node());
             if witnesses.len() >= MIN_WITNESSES {

@@ -192,13 +192,13 @@ impl NodeStorage {
         config: &ClusterNodeConfig,
     ) -> Result<Self, DiskError> {
         let io_error = |source| io_error_in(config, source);
+        data_dir.raise_format().map_err(io_error)?;
         // This frees the space of unused files, so it comes before the disk is measured.
         let body_files = BodyFileStore::open_with_index(&data_dir, body_index)?;
         let files = FileStore::open(data_dir.files_dir()).map_err(io_error)?;
         let disk_space = Arc::new(DiskSpaceMonitor::open(&data_dir, config.disk_reserve_bytes).map_err(io_error)?);
         let bodies = BodyStorage::new(
             body_files,
-            data_dir.format().clone(),
             disk_space.clone(),
             config.snapshot_after_bytes,
             config.meters.spilled.clone(),

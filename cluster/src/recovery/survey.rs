@@ -23,7 +23,7 @@ use rollcall_storage::RepairMarker;
 use rollcall_util::clock::boottime;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Response};
+use tonic::Response;
 
 use super::divergence::{
     Contradictions, contradicted_groups, find_opposing_majority, history_digest, take_out_of_service,
@@ -64,8 +64,6 @@ pub(super) fn survey_request(config: &ClusterNodeConfig, me: NodeId, instance_id
 #[derive(Default)]
 pub(super) struct PeerSurvey {
     pub replies: Vec<SurveyReply>,
-    /// Whether any node has responded, even one whose version does not support surveys.
-    has_response: bool,
 }
 
 impl PeerSurvey {
@@ -90,15 +88,8 @@ impl PeerSurvey {
             }
             Some(response)
         });
-        let mut survey = PeerSurvey::default();
-        for response in join_all(responses).await.into_iter().flatten() {
-            match response {
-                Ok(reply) => survey.replies.push(reply.into_inner()),
-                Err(status) => survey.has_response |= status.code() == Code::Unimplemented,
-            }
-        }
-        survey.has_response |= !survey.replies.is_empty();
-        survey
+        let replies = join_all(responses).await.into_iter().flatten().flatten();
+        PeerSurvey { replies: replies.map(Response::into_inner).collect() }
     }
 
     /// Returns a fatal failure if a peer reaches another process with this node's id.
@@ -175,11 +166,12 @@ impl SurveyTask {
             if let Some(duplicate) = survey.duplicate_node_failure() {
                 return config.supervisor.fail(duplicate);
             }
+            let has_response = !survey.replies.is_empty();
             let members = roster_members(groups);
             // This disk may have been rolled back to when the node was alone. Only its peers can tell, so they get some time.
             if members.iter().eq([&replica.node_id()])
                 && !config.lacks_peers()
-                && !survey.has_response
+                && !has_response
                 && boottime() < start_ends
             {
                 sleep(config.election_timeout / 3).await;
@@ -212,7 +204,7 @@ impl SurveyTask {
             groups.vote_guard().update(at_start, survey.is_complete(replica.node_id()).then_some(best_logs));
             groups.all().iter().for_each(|group| group.update_candidacy());
             let voters = groups.get(GroupId::ROSTER).map(|roster| roster.voters()).unwrap_or_default();
-            if survey.has_response || voters.iter().eq([&replica.node_id()]) {
+            if has_response || voters.iter().eq([&replica.node_id()]) {
                 self.may_register.send_replace(true);
             }
 

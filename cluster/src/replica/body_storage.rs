@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use metrics::Counter;
 use parking_lot::Mutex;
-use rollcall_storage::{BodyFileStore, DataFormat, DiskSpace};
+use rollcall_storage::{BodyFileStore, DiskSpace};
 use tokio::sync::Notify;
 
 use super::shared_files::SharedFiles;
@@ -38,7 +38,6 @@ pub(crate) struct BodyStorage {
     /// Taken after any other lock.
     pub shared_files: Mutex<SharedFiles>,
     pub spills: SpillTracker,
-    format: DataFormat,
     /// `cluster.snapshot_threshold`
     snapshot_after_bytes: u64,
 }
@@ -46,7 +45,6 @@ pub(crate) struct BodyStorage {
 impl BodyStorage {
     pub(crate) fn new(
         store: BodyFileStore,
-        format: DataFormat,
         disk: Arc<DiskSpaceMonitor>,
         snapshot_after_bytes: u64,
         evicted: Counter,
@@ -62,26 +60,8 @@ impl BodyStorage {
             payloads: PayloadPool::default(),
             shared_files: Mutex::default(),
             spills: SpillTracker::default(),
-            format,
             snapshot_after_bytes,
         })
-    }
-
-    /// Returns whether snapshots refer to the files, as in data format 2. Until then they contain all bodies, and the files
-    /// only relieve the memory.
-    pub(crate) fn detaches_snapshots(&self) -> bool {
-        self.format.has_body_files()
-    }
-
-    /// Raises the data format to 2. Call it once the cluster's feature level rules older versions out.
-    ///
-    /// # Errors
-    /// If the disk fails or is full.
-    pub(crate) async fn raise_format(&self) -> io::Result<()> {
-        let format = self.format.clone();
-        run_blocking(move || format.enable_body_files()).await??;
-        tracing::info!(data_format = self.format.number(), "raised data format");
-        Ok(())
     }
 
     /// Returns the size of the new files of a shard that has `body_bytes`.

@@ -15,7 +15,7 @@ pub struct LinkMessage {
     pub recipients_only: bool,
     /// The members of shared subscriptions that the sender has chosen.
     pub recipients: Vec<ShareRecipient>,
-    /// Which of the matching persistent sessions get the message. `None` at QoS 0, and from older versions.
+    /// Which of the matching persistent sessions get the message. `None` at QoS 0.
     pub qos0_connections: Option<Qos0Connections>,
 }
 

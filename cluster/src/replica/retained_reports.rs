@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use rollcall_schema::ids::{GroupId, LogIndex, NodeEpoch, NodeId};
 use rollcall_schema::node::{FollowerReport, RetainedReports};
 use rollcall_state::roster::Roster;
-use rollcall_state::roster::level::RETAINED_REPORTS;
 
 /// How far this node has written retained messages, and what it has heard about the others.
 #[derive(Debug, Default)]
@@ -106,7 +105,7 @@ impl RetainedReportCollector {
         let have_all_reported = nodes.current_epochs().all(|(node, current)| {
             self.nodes.get(&node).is_some_and(|(epoch, applied)| *epoch == current && *applied >= barrier)
         });
-        (have_all_reported && roster.level() >= RETAINED_REPORTS)
+        have_all_reported
             .then(|| RetainedReports { nodes_hash: nodes.epochs_hash(), indexes: self.highest_indexes.clone() })
     }
 }

@@ -1,4 +1,4 @@
-//! Stores a self-contained snapshot from a leader in the form of this node's data format.
+//! Stores a self-contained snapshot from a leader with its message bodies in files.
 
 use std::io::{self, Write};
 
@@ -7,9 +7,9 @@ use rollcall_storage::{BodyFileReader, BodyFileSet, BodyFileWriter, SnapshotWrit
 
 /// Takes the stream of a snapshot. Nothing of it is used unless [`Self::finish`] succeeds.
 pub(crate) enum SnapshotImport {
-    /// It is stored as it comes.
+    /// The roster's, which is stored as it comes.
     Whole(Box<SnapshotWriter>),
-    /// Its message bodies go to files.
+    /// A shard's, whose message bodies go to files.
     Detaching(Box<BodyDetacher<SnapshotWriter, BodyImport>>),
 }
 

@@ -11,7 +11,7 @@ use rollcall_schema::roster::{
     SubscriptionOptions, UnsubscribeCommand, roster_command,
 };
 use rollcall_state::message::to_body;
-use rollcall_state::roster::level::INITIAL_LEVEL;
+use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, raise_commands};
 use rollcall_storage::{EventLog, EventLogOptions};
 use rollcall_util::watch::WatchExt as _;
 use tempfile::TempDir;
@@ -19,6 +19,8 @@ use tempfile::TempDir;
 use super::*;
 
 const ME: NodeId = NodeId(1);
+/// The first epoch has only raised the level.
+const EPOCH: NodeEpoch = NodeEpoch(2);
 
 #[derive(Default)]
 struct WillRecorder(Mutex<Vec<Arc<Message>>>);
@@ -53,17 +55,24 @@ impl ReplicaFixture {
         ReplicaFixture { replica, wills, index: 0, now: 1_000, _dir: dir }
     }
 
-    /// Creates a replica that has applied its own `NodeUp`, and so has an epoch.
+    /// Creates a replica that has applied its own `NodeUp` at the highest level, and so has an epoch.
     fn with_node_up() -> ReplicaFixture {
         let mut fixture = ReplicaFixture::new();
-        fixture.replica.pending.start(NodeEpoch(0), 7, Vec::new());
-        fixture.apply(
-            NodeEpoch(0),
-            7,
-            roster_command::Kind::NodeUp(NodeUp { boot_id: 7, name: "me".into(), ..NodeUp::default() }),
-        );
-        assert_eq!(fixture.replica.epoch().get(), NodeEpoch(1));
+        fixture.register(7);
+        assert!(!fixture.replica.is_up(), "the level is too low to serve");
+        let commands = raise_commands(fixture.replica.roster().level(), MAX_SUPPORTED_LEVEL);
+        for (number, command) in (1..).zip(commands) {
+            fixture.apply(NodeEpoch(1), number, command);
+        }
+        fixture.register(9);
+        assert_eq!(fixture.replica.epoch().get(), EPOCH);
         fixture
+    }
+
+    fn register(&mut self, boot_id: u64) {
+        self.replica.pending.start(NodeEpoch(0), boot_id, Vec::new());
+        let up = NodeUp { boot_id, name: "me".into(), ..NodeUp::default() };
+        self.apply(NodeEpoch(0), boot_id, roster_command::Kind::NodeUp(up));
     }
 
     fn apply(&mut self, node_epoch: NodeEpoch, number: u64, kind: roster_command::Kind) {
@@ -96,10 +105,10 @@ impl ReplicaFixture {
         let will = SessionWill { message: to_body(&message), expires_in_ms, ..SessionWill::default() };
         let claim = Claim { client_id: client_id.into(), will: Some(will), ..Claim::default() };
         let number = self.index * 2;
-        self.apply(NodeEpoch(1), number, roster_command::Kind::Claim(claim));
+        self.apply(EPOCH, number, roster_command::Kind::Claim(claim));
         let epoch = self.replica.roster().sessions().get(ClientId::from_validated(client_id)).unwrap().epoch;
         let release = Release { client_id: client_id.into(), epoch: epoch.0, ..Release::default() };
-        self.apply(NodeEpoch(1), number + 1, roster_command::Kind::Release(release));
+        self.apply(EPOCH, number + 1, roster_command::Kind::Release(release));
     }
 }
 
@@ -118,9 +127,9 @@ fn undecodable_will_is_skipped() {
     let mut fixture = ReplicaFixture::with_node_up();
     let will = SessionWill { message: Bytes::from_static(&[0xff]), ..SessionWill::default() };
     let claim = Claim { client_id: "x".into(), will: Some(will), ..Claim::default() };
-    fixture.apply(NodeEpoch(1), 1, roster_command::Kind::Claim(claim));
+    fixture.apply(EPOCH, 1, roster_command::Kind::Claim(claim));
     fixture.apply(
-        NodeEpoch(1),
+        EPOCH,
         2,
         roster_command::Kind::Release(Release { client_id: "x".into(), epoch: 1, ..Release::default() }),
     );
@@ -185,7 +194,7 @@ fn snapshot_delivers_only_missed_wills() {
 fn will_keeps_the_recipients_of_its_log_entry_also_in_a_snapshot() {
     let mut fixture = ReplicaFixture::with_node_up();
     let claim = Claim { client_id: "app".into(), session_expiry_secs: 60, ..Claim::default() };
-    fixture.apply(NodeEpoch(1), 1, roster_command::Kind::Claim(claim));
+    fixture.apply(EPOCH, 1, roster_command::Kind::Claim(claim));
     for (qos, device) in [(1, "stored"), (0, "live"), (2, "stored-again")] {
         let options = Some(SubscriptionOptions { qos, ..SubscriptionOptions::default() });
         let subscribe = SubscribeCommand {
@@ -194,7 +203,7 @@ fn will_keeps_the_recipients_of_its_log_entry_also_in_a_snapshot() {
             subscriptions: vec![Subscription { filter: "gone/#".into(), options }],
             ..SubscribeCommand::default()
         };
-        fixture.apply(NodeEpoch(1), fixture.index * 2, roster_command::Kind::Subscribe(subscribe));
+        fixture.apply(EPOCH, fixture.index * 2, roster_command::Kind::Subscribe(subscribe));
         fixture.connect_and_drop(device, None);
     }
     let message = fixture.wills.0.lock()[0].clone();
@@ -219,13 +228,11 @@ fn will_keeps_the_recipients_of_its_log_entry_also_in_a_snapshot() {
 
 #[test]
 fn unknown_feature_level_stops_replica() {
-    let mut fixture = ReplicaFixture::with_node_up();
-    for level in INITIAL_LEVEL + 1..=MAX_SUPPORTED_LEVEL {
-        fixture.apply(NodeEpoch(1), u64::from(level), roster_command::Kind::RaiseLevel(RaiseLevel { level }));
-    }
+    let fixture = ReplicaFixture::with_node_up();
     let next =
         RosterCommand { kind: Some(roster_command::Kind::RaiseLevel(RaiseLevel { level: MAX_SUPPORTED_LEVEL + 1 })) };
-    let batch = RosterBatch { node: ME.0, node_epoch: 1, number: 100, commands: vec![next], ..RosterBatch::default() };
+    let batch =
+        RosterBatch { node: ME.0, node_epoch: EPOCH.0, number: 100, commands: vec![next], ..RosterBatch::default() };
     let refused =
         fixture.replica.apply(LogIndex(fixture.index + 1), LogTime(fixture.now), &batch.encode_to_vec().into());
     assert!(refused.unwrap_err().to_string().contains("start a newer version"));
@@ -242,35 +249,25 @@ fn startup_snapshot_delivers_no_wills() {
     let mut fixture = ReplicaFixture::new();
     fixture.replica.install_roster(ahead.replica.roster().clone(), WillRecipients::default(), LogIndex(ahead.index));
     fixture.index = ahead.index;
-    fixture.replica.pending.start(NodeEpoch(0), 8, Vec::new());
-    fixture.apply(
-        NodeEpoch(0),
-        8,
-        roster_command::Kind::NodeUp(NodeUp { boot_id: 8, name: "me".into(), ..NodeUp::default() }),
-    );
+    fixture.register(8);
     let roster = fixture.replica.roster().clone();
     fixture.replica.install_roster(roster, WillRecipients::default(), LogIndex(fixture.index));
     assert!(fixture.wills.topics().is_empty());
 }
 
 #[test]
-fn end_of_a_connection_needs_no_barrier_once_no_node_waits_for_it() {
-    for (level, release_needs_barrier) in [(PEER_CALLS - 1, true), (PEER_CALLS, false)] {
-        let mut fixture = ReplicaFixture::with_node_up();
-        let mut needs_barrier = |kind| {
-            fixture.apply(NodeEpoch(1), fixture.index, kind);
-            fixture.replica.route_index() == LogIndex(fixture.index)
-        };
-        for level in INITIAL_LEVEL + 1..=level {
-            needs_barrier(roster_command::Kind::RaiseLevel(RaiseLevel { level }));
-        }
-        assert!(!needs_barrier(roster_command::Kind::Claim(Claim { client_id: "x".into(), ..Claim::default() })));
-        let subscriptions = ["a", "b"].map(|filter| Subscription { filter: filter.into(), options: None }).into();
-        let subscribe = SubscribeCommand { client_id: "x".into(), epoch: 1, subscriptions, ..Default::default() };
-        assert!(needs_barrier(roster_command::Kind::Subscribe(subscribe)));
-        let unsubscribe = UnsubscribeCommand { client_id: "x".into(), epoch: 1, filters: vec!["a".into()] };
-        assert!(needs_barrier(roster_command::Kind::Unsubscribe(unsubscribe)));
-        let release = Release { client_id: "x".into(), epoch: 1, ..Release::default() };
-        assert_eq!(needs_barrier(roster_command::Kind::Release(release)), release_needs_barrier);
-    }
+fn end_of_a_connection_needs_no_barrier() {
+    let mut fixture = ReplicaFixture::with_node_up();
+    let mut needs_barrier = |kind| {
+        fixture.apply(EPOCH, fixture.index, kind);
+        fixture.replica.route_index() == LogIndex(fixture.index)
+    };
+    assert!(!needs_barrier(roster_command::Kind::Claim(Claim { client_id: "x".into(), ..Claim::default() })));
+    let subscriptions = ["a", "b"].map(|filter| Subscription { filter: filter.into(), options: None }).into();
+    let subscribe = SubscribeCommand { client_id: "x".into(), epoch: 1, subscriptions, ..Default::default() };
+    assert!(needs_barrier(roster_command::Kind::Subscribe(subscribe)));
+    let unsubscribe = UnsubscribeCommand { client_id: "x".into(), epoch: 1, filters: vec!["a".into()] };
+    assert!(needs_barrier(roster_command::Kind::Unsubscribe(unsubscribe)));
+    let release = Release { client_id: "x".into(), epoch: 1, ..Release::default() };
+    assert!(!needs_barrier(roster_command::Kind::Release(release)));
 }

@@ -14,35 +14,23 @@ use crate::node::config::ClusterNodeConfig;
 #[derive(Debug)]
 pub(crate) struct Topology {
     pub shard_map: ShardMap,
-    /// The cluster's feature level.
-    pub level: u32,
-    /// As [`Roster::has_unique_ids`].
-    pub has_unique_ids: bool,
     current_epochs: Vec<(NodeId, NodeEpoch)>,
 }
 
 impl Topology {
     pub(super) fn of(roster: &Roster) -> Self {
-        Topology {
-            shard_map: roster.shards().map().clone(),
-            level: roster.level(),
-            has_unique_ids: roster.has_unique_ids(),
-            current_epochs: roster.nodes().current_epochs().collect(),
-        }
+        Topology { shard_map: roster.shards().map().clone(), current_epochs: roster.nodes().current_epochs().collect() }
     }
 
     /// Returns whether [`Self::of`] would give the same.
     pub(super) fn matches(&self, roster: &Roster) -> bool {
-        let Topology { shard_map, level, has_unique_ids, current_epochs: epochs } = self;
-        shard_map == roster.shards().map()
-            && *level == roster.level()
-            && *has_unique_ids == roster.has_unique_ids()
-            && epochs.iter().copied().eq(roster.nodes().current_epochs())
+        let Topology { shard_map, current_epochs: epochs } = self;
+        shard_map == roster.shards().map() && epochs.iter().copied().eq(roster.nodes().current_epochs())
     }
 
     /// See [`ClusterNodeConfig::retained_limits_of`].
-    pub(crate) fn retained_limits_of(&self, shard: GroupId, config: &ClusterNodeConfig) -> Option<RetainedLimits> {
-        config.retained_limits_of(shard, &self.shard_map, self.level)
+    pub(crate) fn retained_limits_of(&self, shard: GroupId, config: &ClusterNodeConfig) -> RetainedLimits {
+        config.retained_limits_of(shard, &self.shard_map)
     }
 
     pub(crate) fn up_nodes(&self) -> impl Iterator<Item = NodeId> {

@@ -111,8 +111,7 @@ impl DelayedTask {
             if bytes >= MAX_BATCH_BYTES {
                 break;
             }
-            // A body that no replica can read is waited for, because the repair then removes and counts its message.
-            let body = self.outbox.load(body)?.ok_or(ClusterError::MessageUnreadable)?;
+            let body = self.outbox.load(body)?;
             bytes += body.len();
             messages.push(DelayedMessage::from_body(id, body).ok_or(ClusterError::MessageUnreadable)?);
             up_to = Some(id);

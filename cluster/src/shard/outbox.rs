@@ -27,13 +27,9 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Loads a body. Returns `None` if no replica can read it.
-    pub(super) fn load(&self, body: BodyRef) -> Result<Option<Bytes>, ClusterError> {
-        match self.replica.load_body(body.clone()) {
-            Ok(loaded) => Ok(Some(loaded)),
-            Err(_) if self.replica.is_lost(&body) => Ok(None),
-            Err(_) => Err(ClusterError::MessageUnreadable),
-        }
+    /// Loads a body. The caller retries one that no replica can read, until the repair gives it up.
+    pub(super) fn load(&self, body: BodyRef) -> Result<Bytes, ClusterError> {
+        self.replica.load_body(body).map_err(|_| ClusterError::MessageUnreadable)
     }
 
     /// Has the broker publish a batch. The future that `start` returns says whether all of it is stored.

@@ -99,8 +99,6 @@ pub struct InboxState {
 #[derive(Debug, Default)]
 pub struct RetainedMessagePage {
     pub messages: Vec<Arc<Message>>,
-    /// The topics that are left out because no replica can read their messages.
-    pub lost_topics: Vec<String>,
     /// The topic after which the next page starts, or `None` on the last page.
     pub next: Option<String>,
 }
@@ -110,7 +108,6 @@ impl RetainedMessagePage {
     /// shard, because later topics of that shard are not known yet.
     pub fn merge(pages: Vec<RetainedMessagePage>, limit: usize) -> RetainedMessagePage {
         let mut next = pages.iter().filter_map(|page| page.next.clone()).min();
-        let mut lost_topics: Vec<_> = pages.iter().flat_map(|page| page.lost_topics.clone()).collect();
         let mut messages: Vec<_> = pages.into_iter().flat_map(|page| page.messages).collect();
         if let Some(last) = &next {
             messages.retain(|message| *message.topic.as_str() <= **last);
@@ -120,8 +117,7 @@ impl RetainedMessagePage {
             messages.truncate(limit);
             next = messages.last().map(|message| message.topic.to_string());
         }
-        lost_topics.retain(|topic| next.as_ref().is_none_or(|last| topic <= last));
-        RetainedMessagePage { messages, lost_topics, next }
+        RetainedMessagePage { messages, next }
     }
 }
 
@@ -238,8 +234,8 @@ impl ShardReplica {
     }
 
     /// Returns the retained messages that match `filter` and whose topics sort after `after`, within `limit` but at
-    /// least one. With `before`, later writes are left out. So are messages that no replica can read, which would
-    /// otherwise hold up all later topics for ever. Also returns where the shard's slots end, if it knows of any split.
+    /// least one. With `before`, later writes are left out. Also returns where the shard's slots end, if it knows of
+    /// any split.
     ///
     /// # Errors
     /// If a message cannot be read from its file.
@@ -257,29 +253,16 @@ impl ShardReplica {
             let end_slot = shard.range().map(|range| range.end_slot);
             drop(shard);
             let mut messages = Vec::new();
-            let mut lost_topics = Vec::new();
             let mut bytes = 0;
             for RetainedItem { topic, body, expires_at } in page.items {
-                let (message, _) = match self.load_message(body.clone(), clock.to_boot_time(expires_at)) {
-                    Err(error) if is_damaged_body(&error) && self.is_lost(&body) => {
-                        lost_topics.push(topic.to_string());
-                        continue;
-                    }
-                    loaded => loaded?,
-                };
+                let (message, _) = self.load_message(body, clock.to_boot_time(expires_at))?;
                 bytes += message.memory_bytes();
                 messages.push(message);
                 if bytes >= limit.bytes.min(MAX_BATCH_BYTES) {
-                    return Ok((
-                        RetainedMessagePage { messages, lost_topics, next: Some(topic.to_string()) },
-                        end_slot,
-                    ));
+                    return Ok((RetainedMessagePage { messages, next: Some(topic.to_string()) }, end_slot));
                 }
             }
-            Ok((
-                RetainedMessagePage { messages, lost_topics, next: page.next_cursor.map(|topic| topic.to_string()) },
-                end_slot,
-            ))
+            Ok((RetainedMessagePage { messages, next: page.next_cursor.map(|topic| topic.to_string()) }, end_slot))
         })
     }
 

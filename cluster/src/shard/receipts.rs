@@ -60,9 +60,8 @@ impl ReceiptTask {
                 receipts.push(DeliveryReceipt { decided, message: previous.message.clone(), ..*previous });
                 continue;
             }
-            let loaded = self.outbox.load(body)?.and_then(|loaded| from_stamped_body(loaded, None));
-            let Some((message, stamp)) = loaded else {
-                tracing::warn!(client_id = decided.client_id, "dropped receipt: no replica can read its message");
+            let Some((message, stamp)) = from_stamped_body(self.outbox.load(body)?, None) else {
+                tracing::warn!(client_id = decided.client_id, "dropped receipt: its message cannot be decoded");
                 self.outbox.shards.env.config.meters.receipts_dropped.increment(1);
                 continue;
             };

@@ -15,7 +15,6 @@ use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::node as wire;
 use rollcall_state::message::{self, QueueStamp};
-use rollcall_state::roster::level::SHARED_INBOX_STREAMS;
 use rollcall_util::clock::boottime;
 use tokio::sync::{Notify, SemaphorePermit, oneshot};
 use tokio::task::AbortHandle;
@@ -192,17 +191,16 @@ impl RemoteInboxTask {
 
     /// Streams from one replica, and grants it more credit as the reader takes messages.
     async fn stream(&mut self, failures: usize, mut fetch: Option<InboxFetch<'_>>) -> Result<StreamEnd, Status> {
-        let has_lanes = self.shards.env.replica.topology().level >= SHARED_INBOX_STREAMS;
         let limit = fetch.as_ref().map(|fetch| fetch.limit);
         let mut credit = self.buffer.free_slots().min(limit.map_or(u32::MAX, |limit| limit.messages as u32));
-        let opening = self.open_stream(failures, credit, has_lanes, &mut fetch);
+        let opening = self.open_stream(failures, credit, &mut fetch);
         let (mut stream, mut chunk) = Box::pin(opening).await?;
         let end = loop {
             credit = credit.saturating_sub(chunk.messages.len() as u32);
             if self.handle_chunk(chunk) {
                 break StreamEnd::Paused;
             }
-            if has_lanes && limit.is_some() {
+            if limit.is_some() {
                 break StreamEnd::Fetched;
             }
             fetch = None;
@@ -219,7 +217,6 @@ impl RemoteInboxTask {
         &self,
         failures: usize,
         credit: u32,
-        has_lanes: bool,
         fetch: &mut Option<InboxFetch<'_>>,
     ) -> Result<(InboxStream, wire::InboxChunk), Status> {
         let open = wire::InboxStreamOpen {
@@ -233,7 +230,7 @@ impl RemoteInboxTask {
         let request = wire::ReadInboxRequest { open: Some(open), credit };
         let (node, client) = self.replica(failures)?;
         let rpc_timeout = self.shards.rpc_timeout();
-        if has_lanes && fetch.is_none() {
+        if fetch.is_none() {
             let lane = self.shards.inbox_lanes.open_lane(node, client, rpc_timeout);
             let first = lane.open(request, rpc_timeout).await?;
             return Ok((InboxStream::Lane(lane), first));

@@ -125,7 +125,7 @@ async fn send_until_paused(
     let mut state = Some(encode_inbox_state(reader.state()));
     let mut fetch_bytes = open.fetch_bytes.filter(|bytes| *bytes > 0);
     loop {
-        let chunk = read_chunk(&mut reader, credit as usize, fetch_bytes.take(), open.fetch_bytes.is_some());
+        let chunk = read_chunk(&mut reader, credit as usize, fetch_bytes.take());
         let chunk = wire::InboxChunk { state: state.take(), ..chunk.map_err(|error| data_loss(&error))? };
         let is_paused = chunk.paused_before_bytes.is_some();
         if is_paused || chunk.state.is_some() || !chunk.messages.is_empty() {
@@ -145,19 +145,14 @@ async fn send_until_paused(
     }
 }
 
-/// Reads the next messages. If they are large and the reader `can_fetch`, the chunk pauses the stream, and has them only if
+/// Reads the next messages. If they are large, the chunk pauses the stream, and has them only if
 /// they were fetched.
-fn read_chunk(
-    reader: &mut InboxReader,
-    credit: usize,
-    fetch_bytes: Option<u64>,
-    can_fetch: bool,
-) -> io::Result<wire::InboxChunk> {
+fn read_chunk(reader: &mut InboxReader, credit: usize, fetch_bytes: Option<u64>) -> io::Result<wire::InboxChunk> {
     let mut read = reader.read_within(match fetch_bytes {
         Some(bytes) => ReadLimit { messages: credit, bytes: bytes as usize },
         None => ReadLimit { messages: credit.min(PUSHED_CHUNK_LIMIT.messages), ..PUSHED_CHUNK_LIMIT },
     })?;
-    let pauses = can_fetch && content_bytes(&read) > MAX_STREAMED_BYTES;
+    let pauses = content_bytes(&read) > MAX_STREAMED_BYTES;
     if pauses && fetch_bytes.is_none() {
         reader.skip_to(read[0].position - 1);
         read.clear();
@@ -226,11 +221,5 @@ pub(crate) async fn serve_retained(
         message: Some(message::to_wire(message)),
         expires_in_ms: message::expires_in_ms(message, now),
     });
-    Ok(wire::RetainedChunk {
-        messages: messages.collect(),
-        next_cursor: page.next,
-        mark,
-        end_slot,
-        lost_topics: page.lost_topics,
-    })
+    Ok(wire::RetainedChunk { messages: messages.collect(), next_cursor: page.next, mark, end_slot })
 }

@@ -15,7 +15,6 @@ use rollcall_schema::shard::{self, Enqueue, HandoffOrigin, OriginKind, SetRetain
 use rollcall_state::message::{from_body, with_nonce, with_queued_at, with_retained_index};
 use rollcall_state::receipts::{request_not_queued_receipt, request_receipts};
 use rollcall_state::roster::PendingWill;
-use rollcall_state::roster::level::ORDERED_TAKEOVER;
 use rollcall_state::shared_group::tenant_of_inbox;
 use rollcall_state::targets::add_target;
 use rollcall_state::will_recipients::MatchedWill;
@@ -110,11 +109,7 @@ impl WillPublisher {
                 message: will.will.message.clone(),
                 expires_in_ms: will.will.expires_in_ms,
                 origin: Some(origin_of(&will)),
-                limits: self
-                    .replica
-                    .topology()
-                    .retained_limits_of(shard, &self.config)
-                    .map(|limits| room.restrict(limits)),
+                limits: Some(room.restrict(self.replica.topology().retained_limits_of(shard, &self.config))),
                 copies: None,
             };
             ids.push(will.id());
@@ -162,7 +157,7 @@ impl WillPublisher {
                     body = with_queued_at(&body, wall_ms());
                 }
                 let enqueue = Enqueue {
-                    message: with_nonce(&body, nonce_for(&self.replica, &targets)),
+                    message: with_nonce(&body, nonce_for(&targets)),
                     targets,
                     expires_in_ms: will.will.expires_in_ms,
                     origin: Some(origin_of(will)),
@@ -189,11 +184,7 @@ impl WillPublisher {
 
     /// Records in the roster that all wills up to `up_to` are in their inboxes.
     async fn report_delivered(&self, up_to: u64) -> Result<(), ClusterError> {
-        let has_advanced = {
-            let roster = self.replica.roster();
-            roster.level() >= ORDERED_TAKEOVER && roster.wills().delivered_up_to() < up_to
-        };
-        if !has_advanced {
+        if self.replica.roster().wills().delivered_up_to() >= up_to {
             return Ok(());
         }
         self.proposals.propose(roster_command::Kind::DeliveredWills(DeliveredWills { up_to })).await.map(|_| ())

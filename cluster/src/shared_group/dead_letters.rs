@@ -8,7 +8,6 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use rollcall_proto::message::Message;
 use rollcall_schema::shard::{DeadLetterNote, MoveDeadLetter, shard_command};
-use rollcall_state::roster::level::GROUP_ACCOUNTING;
 use rollcall_state::shared_group::GroupQueue;
 use rollcall_state::shared_group::scheduler::DeadLetter;
 use rollcall_util::throttle::LogThrottle;
@@ -61,16 +60,12 @@ impl DeadLetterWriter {
         };
         let publishing = self.replica.observer().publish_dead_letter(queue, message, letter.reason);
         let config = self.config.clone();
-        let replica = self.replica.clone();
         let shards = self.shards.clone();
         let shard = queue.shard;
         let storing = async move {
             if publishing.await {
                 config.meters.group_dead_letters.increment(1);
                 return true;
-            }
-            if replica.roster().level() < GROUP_ACCOUNTING {
-                return false;
             }
             let response = shards.submit(shard, shard_command::Kind::MoveDeadLetter(command)).await;
             response.and_then(|response| response.count()) == Ok(1)

@@ -12,5 +12,5 @@ use crate::replica::body_storage::BodyStorage;
 pub(crate) fn open_body_storage(data_dir: &DataDir, snapshot_after_bytes: u64) -> Arc<BodyStorage> {
     let store = BodyFileStore::open(data_dir).expect("failed to open the store");
     let disk = DiskSpaceMonitor::open(data_dir, 0).expect("failed to read the free space");
-    BodyStorage::new(store, data_dir.format().clone(), Arc::new(disk), snapshot_after_bytes, Counter::noop())
+    BodyStorage::new(store, Arc::new(disk), snapshot_after_bytes, Counter::noop())
 }

@@ -28,6 +28,7 @@ use tower::{Service, service_fn};
 use super::dial::{DialOrder, Dialer};
 use super::identity::{CALLER_HEADER, RECIPIENT_HEADER, is_wrong_recipient};
 use super::log_once::LogOnce;
+use super::outdated::OutdatedPeers;
 use super::protocol::user_agent;
 use super::socket::NodeSocket;
 use super::suspects::{Suspects, Suspicion};
@@ -42,6 +43,7 @@ pub(super) struct ChannelSettings {
     pub dialer: Dialer,
     pub log_once: LogOnce,
     pub suspects: Suspects,
+    pub outdated: OutdatedPeers,
 }
 
 /// When a connection counts as broken.

@@ -18,11 +18,11 @@ use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-/// The caller's `cluster.rpc_advertise`. Older versions send neither header.
+/// The caller's `cluster.rpc_advertise`.
 pub(super) const CALLER_HEADER: &str = "rollcall-caller";
 /// The id of the intended receiver, in decimal. A request for whichever node has an address omits it.
 pub(super) const RECIPIENT_HEADER: &str = "rollcall-recipient";
-/// How a node rejects a request for another id. Callers recognize this text, which older versions use too.
+/// How a node rejects a request for another id. Callers recognize this text, so it must not change.
 const WRONG_RECIPIENT: &str = "the request is addressed to a different node id";
 /// How long a caller counts as recent. Nodes call their members at least once a second.
 const CALLER_TTL: Duration = Duration::from_secs(10);

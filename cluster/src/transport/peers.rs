@@ -14,6 +14,7 @@ use super::channel::{ChannelSettings, ConnectionTimeouts, PeerChannel};
 use super::dial::{DialOrder, Dialer};
 use super::identity::RecentCallers;
 use super::log_once::LogOnce;
+use super::outdated::{OutdatedPeers, is_outdated};
 use super::peer_stream::{MessageStream, PeerStream};
 use super::socket::NodeSocket;
 use super::suspects::Suspects;
@@ -93,6 +94,7 @@ impl PeerConnections {
             },
             log_once: LogOnce::default(),
             suspects: Suspects::default(),
+            outdated: OutdatedPeers::default(),
         };
         PeerConnections { channels: Arc::default(), streams: Arc::default(), settings: Arc::new(settings) }
     }
@@ -104,6 +106,10 @@ impl PeerConnections {
 
     pub(crate) fn suspects(&self) -> &Suspects {
         &self.settings.suspects
+    }
+
+    pub(crate) fn outdated(&self) -> &OutdatedPeers {
+        &self.settings.outdated
     }
 
     /// Returns why a certificate has recently prevented a connection to `address`.
@@ -183,8 +189,7 @@ impl PeerConnections {
 
     async fn send_ping(&self, request: PingRequest, address: &str, max_wait: Duration) -> Option<PingReply> {
         let mut client = self.client(request.to(), address).ok()?;
-        let response = timeout(max_wait, client.ping(request)).await;
-        Some(response.ok()?.ok()?.into_inner())
+        ping_and_record(&mut client, &self.settings, request, address, max_wait).await
     }
 
     /// Returns the peer stream to a node, and replaces it if it has closed or retired.
@@ -204,8 +209,8 @@ impl PeerConnections {
         }
         let client = self.client_for(traffic, node, address)?;
         let capacity = if traffic == Traffic::Control { MAX_QUEUED_CONTROL_REQUESTS } else { MAX_QUEUED_PAYLOADS };
-        let connect_timeout = self.settings.dialer.connect_timeout;
-        let stream = PeerStream::open(capacity, |requests| open_append_rpc(client, requests, connect_timeout));
+        let open = |requests| open_append_rpc(client, self.settings.clone(), node, address.to_owned(), requests);
+        let stream = PeerStream::open(capacity, open);
         by_address.insert(address.to_owned(), stream.clone());
         Ok(stream)
     }
@@ -227,12 +232,32 @@ fn new_client(channel: PeerChannel) -> PeerClient {
         .max_encoding_message_size(MAX_RPC_MESSAGE_BYTES)
 }
 
-/// Starts the `Append` call, and returns its replies, or `None` if that fails.
+async fn ping_and_record(
+    client: &mut PeerClient,
+    settings: &ChannelSettings,
+    request: PingRequest,
+    address: &str,
+    max_wait: Duration,
+) -> Option<PingReply> {
+    let node = request.to();
+    let reply = timeout(max_wait, client.ping(request)).await.ok()?.ok()?.into_inner();
+    settings.outdated.record(node, address, &reply);
+    Some(reply)
+}
+
+/// Starts the `Append` call, and returns its replies, or `None` if that fails or the node is [outdated](super::outdated).
 async fn open_append_rpc(
     mut client: PeerClient,
+    settings: Arc<ChannelSettings>,
+    node: NodeId,
+    address: String,
     requests: MessageStream<PeerRequest>,
-    connect_timeout: Duration,
 ) -> Option<MessageStream<PeerReply>> {
+    let connect_timeout = settings.dialer.connect_timeout;
+    let ping = PingRequest { to: node.0, ..PingRequest::default() };
+    if is_outdated(&ping_and_record(&mut client, &settings, ping, &address, connect_timeout).await?) {
+        return None;
+    }
     let opened = timeout(connect_timeout, client.append(requests)).await.ok()?.ok()?;
     // An error simply ends the stream.
     Some(MessageStream::new(stream::unfold(opened.into_inner(), |mut replies| async move {

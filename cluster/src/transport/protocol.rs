@@ -9,9 +9,9 @@ pub(crate) const PROTOCOL_VERSION: u32 = 2;
 /// The start of a node's `user-agent` header, which is followed by its protocol version.
 const USER_AGENT_PREFIX: &str = "rollcall-node/";
 
-/// Returns the highest feature level that this node offers to the cluster. A simulator lowers it to model an older version.
-pub(crate) fn announced_feature_level() -> u32 {
-    simulator().and_then(|simulator| simulator.feature_level_limit()).unwrap_or(MAX_SUPPORTED_LEVEL)
+/// Returns the highest feature level that this node supports. A simulator changes it to model another version.
+pub(crate) fn supported_level() -> u32 {
+    simulator().and_then(|simulator| simulator.feature_level()).unwrap_or(MAX_SUPPORTED_LEVEL)
 }
 
 /// Returns the `user-agent` that this node sends with every request.
@@ -29,7 +29,7 @@ pub(crate) fn check_protocol_version(request: Request<()>) -> Result<Request<()>
         Some(version) if version != PROTOCOL_VERSION.to_string() => Err(Status::failed_precondition(format!(
             "this node speaks node protocol {PROTOCOL_VERSION}, the caller {version}: run compatible versions"
         ))),
-        // Older versions send no such header, and are checked in `Hello` instead.
+        // A proxy may have replaced the header. `Hello` checks the version too.
         Some(_) | None => Ok(request),
     }
 }

@@ -12,7 +12,7 @@ use futures_util::{Stream, StreamExt as _};
 use rollcall_schema::ids::NodeId;
 use rollcall_schema::node::{RelayChunk, RelayRequest};
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::transport::peers::PeerConnections;
 
@@ -35,8 +35,6 @@ pub type RelayHandler = Box<dyn Fn(String) -> BoxFuture<'static, RelayResponse> 
 pub enum RelayError {
     #[error("there is no such node")]
     UnknownNode,
-    #[error("it runs an older version, which cannot answer this: ask it directly, or upgrade it")]
-    Unsupported,
     #[error("it cannot be reached: {0}")]
     Unreachable(String),
 }
@@ -73,7 +71,6 @@ impl RelayService {
         };
         let (first, chunks) = match timeout(RESPONSE_TIMEOUT, call).await {
             Ok(Ok(response)) => response,
-            Ok(Err(status)) if status.code() == Code::Unimplemented => return Err(RelayError::Unsupported),
             Ok(Err(status)) => return Err(unreachable(&status.message())),
             Err(_) => return Err(unreachable(&"it does not answer")),
         };

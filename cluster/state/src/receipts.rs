@@ -10,7 +10,7 @@ use rollcall_proto::topic::RECEIPT_PREFIX;
 use rollcall_schema::shard::{InboxTarget, ShardTargets};
 
 use crate::message::topic_of_body;
-use crate::roster::{INTERNAL_USERNAME, Roster, level};
+use crate::roster::{INTERNAL_USERNAME, Roster};
 use crate::targets::add_target;
 
 pub const RECEIPTS_SECTION: &str = "receipts";
@@ -94,8 +94,7 @@ pub fn request_not_queued_receipt(targets: &mut Vec<ShardTargets>, roster: &Rost
     let target = InboxTarget {
         client_id: NO_SESSION.into(),
         wants_receipt: true,
-        // Older nodes would drop the field, and their replicas would differ.
-        live_subscribers: (roster.level() >= level::LIVE_RECEIPTS).then_some(live_subscribers),
+        live_subscribers: Some(live_subscribers),
         ..InboxTarget::default()
     };
     add_target(targets, roster.shards().shard_of(NO_SESSION), target);

@@ -159,7 +159,7 @@ impl Roster {
     }
 
     pub fn shard_planner(&self) -> ShardPlanner<'_> {
-        ShardPlanner { shards: &self.shards, nodes: &self.nodes, level: self.level() }
+        ShardPlanner { shards: &self.shards, nodes: &self.nodes }
     }
 
     pub fn upgrade(&self) -> UpgradeProgress<'_> {

@@ -16,10 +16,8 @@ use std::path::Path;
 
 use super::error::{DataDirError, DataDirIdentity};
 
-/// The format of a new directory. Every released version opens it.
-pub(super) const INITIAL_FORMAT: u32 = 1;
-/// The format in which snapshots may refer to body files, and the highest that this version knows.
-pub(super) const BODY_FILES_FORMAT: u32 = 2;
+/// The only format that this version writes. Its snapshots refer to body files, whereas those of format 1 contain the bodies.
+pub(super) const CURRENT_FORMAT: u32 = 2;
 const FORMAT_LINE_PREFIX: &str = "rollcall data format ";
 /// More than the size of the file with the longest names.
 const MAX_META_BYTES: usize = 1024;
@@ -66,8 +64,8 @@ impl DataDirMeta {
             .and_then(|line| line.strip_prefix(FORMAT_LINE_PREFIX))
             .and_then(|format| format.parse().ok())
             .ok_or_else(damaged)?;
-        if found > BODY_FILES_FORMAT {
-            return Err(DataDirError::NewerFormat { path: path.to_path_buf(), found, known: BODY_FILES_FORMAT });
+        if found > CURRENT_FORMAT {
+            return Err(DataDirError::NewerFormat { path: path.to_path_buf(), found, known: CURRENT_FORMAT });
         }
         let meta = DataDirMeta::parse_fields(found, text).ok_or_else(damaged)?;
         // Comparing with a fresh rendering verifies the checksum and every other byte.

@@ -41,8 +41,8 @@ pub trait Simulator: Sync {
     /// Returns how much of its memory limit the node seems to use.
     fn used_memory_percent(&self) -> u64;
 
-    /// Returns the feature level of the older version that the node stands for, if it stands for one.
-    fn feature_level_limit(&self) -> Option<u32>;
+    /// Returns the feature level of another version that the node stands for, if it stands for one.
+    fn feature_level(&self) -> Option<u32>;
 
     /// Decides what goes wrong with the next attempt to send a batch of commands to a leader.
     fn next_proposal_fault(&self) -> Option<ProposalFault>;

@@ -58,8 +58,12 @@ impl Simulator for SimulatedEnvironment {
         clock::current_node().map_or(0, machines::used_memory_percent)
     }
 
-    fn feature_level_limit(&self) -> Option<u32> {
-        machines::feature_level_limit(clock::current_node()?)
+    fn feature_level(&self) -> Option<u32> {
+        match clock::current_node() {
+            Some(node) => machines::feature_level(node),
+            // The operator's tools are those of the newest installed version.
+            None => machines::all().into_iter().filter_map(machines::feature_level).max(),
+        }
     }
 
     fn next_proposal_fault(&self) -> Option<ProposalFault> {

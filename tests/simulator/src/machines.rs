@@ -59,8 +59,8 @@ struct Machine {
     cpu_share: CpuShare,
     /// The runtime of the process, and how far its clock has fallen behind while it was suspended.
     runtime: Option<(Handle, Duration)>,
-    /// The feature level of the installed version, if that is an older one.
-    feature_level_limit: Option<u32>,
+    /// The feature level of the installed version, unless that is the current one.
+    feature_level: Option<u32>,
     used_memory_percent: u64,
 }
 
@@ -77,13 +77,14 @@ pub fn set_cpu_share(node: usize, share: CpuShare) {
     machine(node).cpu_share = share;
 }
 
-/// Makes a node offer only the features of an older version, or with `None` all. It still runs the current code.
-pub fn limit_feature_level(node: usize, level: Option<u32>) {
-    machine(node).feature_level_limit = level;
+/// Makes a node stand for the version whose highest feature level is `level`, or with `None` for the current one. It
+/// always runs the current code.
+pub fn set_feature_level(node: usize, level: Option<u32>) {
+    machine(node).feature_level = level;
 }
 
-pub(crate) fn feature_level_limit(node: usize) -> Option<u32> {
-    machine(node).feature_level_limit
+pub(crate) fn feature_level(node: usize) -> Option<u32> {
+    machine(node).feature_level
 }
 
 /// Makes a node's process seem to use this much of its memory limit.
@@ -234,7 +235,7 @@ fn end_process_if_due(node: usize) -> anyhow::Result<()> {
 }
 
 fn end_process(node: usize, exit: NodeExit, loss: CacheLoss) -> anyhow::Result<()> {
-    let ended = Machine { exit: Some(exit), feature_level_limit: feature_level_limit(node), ..Machine::default() };
+    let ended = Machine { exit: Some(exit), feature_level: feature_level(node), ..Machine::default() };
     let has_started = std::mem::replace(&mut *machine(node), ended).pending_start.is_none();
     if has_started {
         clock::unregister_runtime(node);

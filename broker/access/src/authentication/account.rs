@@ -2,7 +2,6 @@
 
 use argon2::Argon2;
 use argon2::password_hash::{Error, PasswordHasher as _};
-use rollcall_state::roster::level::{MIGRATION, TENANTS};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::scram::ScramVerifier;
@@ -70,15 +69,6 @@ impl Account {
 
     pub fn password_hash(&self) -> &str {
         &self.password_hash
-    }
-
-    /// Returns the feature level from which all nodes can read the account, unless they always could.
-    pub fn required_level(&self) -> Option<u32> {
-        if self.tenant.is_some() {
-            return Some(TENANTS);
-        }
-        let has_imported_fields = self.superuser || self.replaced_hash_fingerprint.is_some();
-        hash::required_level(&self.password_hash).or(has_imported_fields.then_some(MIGRATION))
     }
 
     /// Returns whether a serialized account from the registry belongs to a superuser.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rollcall_cluster::{Cluster, OperationError};
-use rollcall_state::roster::level::MIGRATION;
 use rollcall_util::blocking::spawn_blocking;
 use rollcall_util::retry::{retry_until_ok, wait_until};
 use tokio::time::sleep;
@@ -85,8 +84,9 @@ impl SyncedFile {
 
     /// Syncs with the registry, waits for the next poll, and returns whether the local content has changed.
     pub async fn sync_and_poll(&mut self, cluster: &Cluster) -> bool {
-        let may_sync = is_connected_to_cluster(cluster) && cluster.roster().level() >= MIGRATION;
-        if may_sync && let Err(error) = self.sync_with_registry(cluster).await {
+        if is_connected_to_cluster(cluster)
+            && let Err(error) = self.sync_with_registry(cluster).await
+        {
             tracing::debug!(key = self.key, %error, "failed to sync file with the registry; retrying");
         }
         sleep(POLL_INTERVAL).await;

@@ -12,14 +12,13 @@ use rollcall_api::problem::EntryMessage;
 use rollcall_cluster::{Cluster, OperationError};
 use rollcall_schema::roster::{LimitsChange, RegistryTransaction};
 use rollcall_sinks::{SinkEntry, SinkManager};
-use rollcall_state::roster::level::REGISTRY_TRANSACTIONS;
 
 use super::plan::{Plan, PlannedWrite, message};
 use super::revision::{CommitOutcome, commit_against_revision, compare_and_swap};
 use crate::problem::Problem;
 use crate::registry::clients::end_offline_sessions;
+use crate::registry::decode_entry;
 use crate::registry::sinks::remove_sink_state;
-use crate::registry::{decode_entry, require_cluster_feature_level};
 use crate::resources::clients::client_command;
 use crate::resources::limits::limits_in;
 use crate::resources::ownership::{leftover_record, leftovers};
@@ -52,7 +51,6 @@ pub(super) async fn commit(
 #[derive(Default)]
 struct TransactionBuilder {
     transaction: RegistryTransaction,
-    required_level: u32,
     uses_tenants: bool,
     changed_sinks: BTreeSet<String>,
     warnings: Vec<EntryMessage>,
@@ -68,7 +66,6 @@ impl TransactionBuilder {
         if after == before {
             return Ok(());
         }
-        self.required_level = self.required_level.max(after.as_ref().and_then(resource.required_level).unwrap_or(0));
         self.uses_tenants |= after.as_ref().is_some_and(resource.uses_tenants);
         if let (Some(value), None) = (before, after) {
             commands.extend((resource.writes_for_removal)(name, value));
@@ -101,7 +98,6 @@ impl TransactionBuilder {
             if self.uses_tenants {
                 cluster.enable_tenants().await?;
             }
-            require_cluster_feature_level(cluster, self.required_level.max(REGISTRY_TRANSACTIONS)).await?;
             if commit_against_revision(cluster, &self.transaction, plan).await? == CommitOutcome::Conflict {
                 return Ok(CommitOutcome::Conflict);
             }

@@ -41,7 +41,7 @@ pub(super) async fn commit_against_revision(
         transaction.entries.extend([raise(&seen, ALL_OWNERS_ENTRY)?, raise(&plan.base, &plan.owner)?]);
         match cluster.registry().commit(transaction).await {
             Ok(()) => return Ok(CommitOutcome::Committed),
-            // The caller has checked the feature level, so this can only be an unexpected value.
+            // An entry does not have its expected value.
             Err(OperationError::Rejected(_)) => {}
             Err(error) => return Err(error.into()),
         }

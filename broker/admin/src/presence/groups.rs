@@ -24,7 +24,7 @@ use crate::resources::PRESENCE_GROUPS;
 use crate::resources::presence_groups::{PresenceGroupDefinition, format_grace};
 use crate::resources::services::ResourceServices;
 use crate::responses::{
-    BadRequest, BodyNotJson, ClusterUnavailable, HistoryUnavailable, InvalidBody, NotFound, UpgradeRequired,
+    BadRequest, BodyNotJson, ClusterUnavailable, HistoryUnavailable, InvalidBody, NotFound, StateConflict,
 };
 
 /// Counted sizes are reused for this many times as long as the count took, which bounds its share of a core.
@@ -167,7 +167,7 @@ pub(crate) async fn get_presence_group(
     request_body = PresenceGroupDefinition,
     responses(
         (status = 204, description = "The group is in force on all nodes"),
-        BadRequest, UpgradeRequired, BodyNotJson, InvalidBody, ClusterUnavailable,
+        BadRequest, StateConflict, BodyNotJson, InvalidBody, ClusterUnavailable,
     )
 )]
 pub(crate) async fn set_presence_group(
@@ -185,7 +185,7 @@ pub(crate) async fn set_presence_group(
     params(("name" = String, Path, description = "The name, percent-encoded")),
     responses(
         (status = 204, description = "The group was removed"),
-        BadRequest, NotFound, UpgradeRequired, ClusterUnavailable,
+        BadRequest, NotFound, StateConflict, ClusterUnavailable,
     )
 )]
 pub(crate) async fn remove_presence_group(

@@ -23,7 +23,7 @@ use crate::problem::Problem;
 use crate::resources::services::ResourceServices;
 use crate::resources::{BLOCK_RULES, CLIENT_GROUPS, PERMISSION_BINDINGS, POLICY_RESOURCE, TOPIC_SPACES, USER_RESOURCE};
 use crate::responses::{
-    BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NodeStarting, NotFound, UpgradeRequired,
+    BadRequest, BodyNotJson, ClusterUnavailable, InvalidBody, NodeStarting, NotFound, StateConflict,
 };
 
 /// Decodes the stored JSON of any registry entry, and pairs it with the entry's name.
@@ -108,7 +108,7 @@ macro_rules! registry_section_routes {
             responses(
                 (status = 201, description = "The entry was created"),
                 (status = 204, description = "The entry was changed"),
-                BadRequest, UpgradeRequired, BodyNotJson, InvalidBody, ClusterUnavailable,
+                BadRequest, StateConflict, BodyNotJson, InvalidBody, ClusterUnavailable,
             )
         )]
         pub(crate) async fn $put(
@@ -127,7 +127,7 @@ macro_rules! registry_section_routes {
             description = "The change applies to open connections within a second.",
             responses(
                 (status = 204, description = "The entry was removed"),
-                BadRequest, NotFound, UpgradeRequired, ClusterUnavailable,
+                BadRequest, NotFound, StateConflict, ClusterUnavailable,
             )
         )]
         pub async fn $delete(

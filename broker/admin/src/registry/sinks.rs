@@ -45,7 +45,7 @@ use crate::resources::SINK_RESOURCE;
 use crate::resources::services::ResourceServices;
 use crate::resources::sinks::validate_sink_name;
 use crate::responses::{
-    BadRequest, BodyNotJson, ClusterUnavailable, ConcurrentChange, InvalidBody, NodeStarting, NotFound, UpgradeRequired,
+    BadRequest, BodyNotJson, ClusterUnavailable, ConcurrentChange, InvalidBody, NodeStarting, NotFound, StateConflict,
 };
 use crate::settings::ApiSettings;
 
@@ -209,7 +209,7 @@ pub async fn check_sink_connection(
     delete, path = "/api/v1/sinks/{name}", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     responses(
         (status = 204, description = "The entry was removed"),
-        BadRequest, NotFound, UpgradeRequired, ClusterUnavailable,
+        BadRequest, NotFound, StateConflict, ClusterUnavailable,
     )
 )]
 pub async fn remove_sink(
@@ -334,7 +334,7 @@ pub async fn retry_dead_letters(
     params(("name" = String, Path, description = "The name of the sink"), DeadLetterSeqFilter),
     responses(
         (status = 200, description = "The dead letters were deleted", body = AffectedDeadLetterCount),
-        BadRequest, NotFound, UpgradeRequired, ClusterUnavailable,
+        BadRequest, NotFound, StateConflict, ClusterUnavailable,
     )
 )]
 pub async fn remove_dead_letters(

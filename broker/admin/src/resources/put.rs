@@ -12,7 +12,6 @@ use super::services::ResourceServices;
 use super::{EntryContext, Resource, Storage};
 use crate::problem::Problem;
 use crate::registry::policy_warnings::warning_headers;
-use crate::registry::require_cluster_feature_level;
 use crate::registry::saving::{SaveOutcome, record_creation, save_value};
 
 /// A valid entry that is not stored yet.
@@ -95,9 +94,6 @@ impl ValidEntry {
     pub async fn store(self, cluster: &Cluster) -> Result<(SaveOutcome, HeaderMap), Problem> {
         if self.value.as_ref().is_some_and(self.resource.uses_tenants) {
             cluster.enable_tenants().await?;
-        }
-        if let Some(level) = self.value.as_ref().and_then(self.resource.required_level) {
-            require_cluster_feature_level(cluster, level).await?;
         }
         self.forget_replaced_secret(cluster).await?;
         let ValidEntry { resource, registry_name: name, before, value, warnings, .. } = self;

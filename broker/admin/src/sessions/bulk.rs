@@ -14,7 +14,7 @@ use crate::extract::ApiJson;
 use crate::paging;
 use crate::problem::Problem;
 use crate::registry::{encode_entry, validate_entry_name, write_entries};
-use crate::responses::{BodyNotJson, BodyTooLarge, ClusterUnavailable, UpgradeRequired};
+use crate::responses::{BodyNotJson, BodyTooLarge, ClusterUnavailable, StateConflict};
 
 const MAX_BLOCK_RULE_NAME_CHARS: usize = 256;
 
@@ -25,7 +25,7 @@ const MAX_BLOCK_RULE_NAME_CHARS: usize = 256;
         (status = 200, description = "The action was applied", body = BulkActionResponse),
         (status = 400, description = "The body is not JSON, or a client id is not valid in the name of a block rule"),
         (status = 422, description = "The body is not valid, or a client cannot be blocked by its id"),
-        BodyTooLarge, BodyNotJson, ClusterUnavailable, UpgradeRequired,
+        BodyTooLarge, BodyNotJson, ClusterUnavailable, StateConflict,
     )
 )]
 pub async fn disconnect_block_or_forget_clients(

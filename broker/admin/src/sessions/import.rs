@@ -22,7 +22,6 @@ use rollcall_access::{
 use rollcall_api::sessions::ImportSummary;
 use rollcall_cluster::{Cluster, OperationError};
 use rollcall_core::router::Router;
-use rollcall_state::roster::level::{MIGRATION, upgrade_advice};
 use serde::Deserialize;
 use serde_json::Value;
 use utoipa::ToSchema;
@@ -32,7 +31,7 @@ use crate::extract::{ApiJson, deserialize_naming_field};
 use crate::paging;
 use crate::problem::Problem;
 use crate::registry::{encode_entry, validate_entry_name, write_entry};
-use crate::responses::{BadRequest, BodyNotJson, BodyTooLarge, UpgradeRequired};
+use crate::responses::{BadRequest, BodyNotJson, BodyTooLarge, StateConflict};
 use crate::settings::ApiSettings;
 use session::ImportedSession;
 use stored_message::{ImportItemOutcome, ImportedMessage};
@@ -102,7 +101,7 @@ pub struct ImportedBlockRule {
         (status = 200, description = "The result of the import", body = ImportSummary),
         (status = 422, description = "An item is not valid, or too large for this cluster; nothing was stored"),
         (status = 503, description = "The cluster is starting, is being upgraded, or timed out"),
-        BadRequest, BodyTooLarge, BodyNotJson, UpgradeRequired,
+        BadRequest, BodyTooLarge, BodyNotJson, StateConflict,
     )
 )]
 pub async fn import_data_from_other_broker(
@@ -131,9 +130,6 @@ async fn validate_and_import_items(
     }
     if items.is_empty() || cluster.roster().registry().get(COMPLETED_IMPORTS_SECTION, &request_digest).is_some() {
         return Ok(ImportSummary { known: items.len(), ..ImportSummary::default() });
-    }
-    if cluster.roster().level() < MIGRATION {
-        return Err(Problem::unavailable("not all nodes can read imported data yet: upgrade the older ones"));
     }
     let has_sessions = items.iter().any(|item| matches!(item, ImportRequestItem::Session(_)));
     let concurrency = if has_sessions { MAX_CONCURRENT_SESSION_IMPORTS } else { items.len() };
@@ -198,19 +194,10 @@ impl ImportRequestItem {
             Self::User(ImportedUser { name, password_hash, superuser }) => {
                 let mut account = Account::with_hash(&password_hash).map_err(Problem::invalid)?;
                 account.superuser = superuser;
-                if let Some(level) = account.required_level().filter(|level| cluster.roster().level() < *level) {
-                    let advice = upgrade_advice(level);
-                    return Err(Problem::conflict(format!("the user {name} needs feature level {level}: {advice}")));
-                }
                 (USERS_SECTION, name, encode_entry(&account)?)
             }
             Self::Policy(ImportedPolicy { name, entry }) => {
                 entry.check().map_err(Problem::invalid)?;
-                if entry.required_level().is_some_and(|level| cluster.roster().level() < level) {
-                    return Err(Problem::conflict(format!(
-                        "not every node can read the policy {name}: upgrade them all"
-                    )));
-                }
                 (POLICIES_SECTION, name, encode_entry(&entry)?)
             }
             Self::BlockRule(ImportedBlockRule { name, entry }) => {

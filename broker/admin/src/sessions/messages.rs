@@ -17,7 +17,6 @@ use rollcall_schema::ids::{Epoch, LogTime};
 use rollcall_schema::node::{GroupMessagesReply, InboxProgressSummary, StoredGroupMessage};
 use rollcall_schema::shard::CancelMessage;
 use rollcall_state::message::from_stamped_body;
-use rollcall_state::roster::level::RECEIPTS;
 use rollcall_util::clock::wall_ms;
 use rollcall_util::percent;
 use serde::{Deserialize, Serialize};
@@ -30,7 +29,6 @@ use crate::extract::{ApiPath, ApiQuery};
 use crate::message::message_view;
 use crate::paging::{self, LimitAndCursorQuery, List};
 use crate::problem::Problem;
-use crate::registry::require_cluster_feature_level;
 use crate::responses::{BadRequest, ClusterUnavailable, NotFound};
 
 /// The path at which a node passes the [`ConnectionQuery`] of another node to its connection.
@@ -123,7 +121,7 @@ async fn read_queue(
         .read_group_messages(cluster.shard_of(client_id), client_id.to_owned(), after.position, limit as u32)
         .await?;
     if page.inbox.is_none() && !page.messages.is_empty() {
-        return Err(Problem::unavailable("the session has just ended, or is stored on a node with an older version"));
+        return Err(Problem::unavailable("the session has just ended"));
     }
     let is_current =
         after.incarnation == incarnation && page.inbox.is_some_and(|inbox| inbox.incarnation == incarnation);
@@ -211,7 +209,6 @@ pub(crate) async fn cancel_session_message(
         || Problem::not_found(format!("the message {id:?} is not in the queue: it is too late, or the id is wrong"));
     let too_late = || Problem::conflict(format!("it is too late: the message {id} may have been sent"));
     let MessageId { incarnation, position } = MessageId::parse(&id).ok_or_else(not_queued)?;
-    require_cluster_feature_level(cluster.get()?, RECEIPTS).await?;
     let previous = MessageId { incarnation, position: position.saturating_sub(1) };
     let page = read_queue(cluster.get()?, &client_id, Some(previous), 1).await?;
     let queued = page.messages.first().filter(|first| first.position == position);

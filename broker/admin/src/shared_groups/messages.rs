@@ -9,7 +9,6 @@ use rollcall_cluster::{Cluster, ClusterError};
 use rollcall_schema::ids::LogTime;
 use rollcall_schema::node::StoredGroupMessage;
 use rollcall_state::message::from_stamped_body;
-use rollcall_state::roster::level::GROUP_ACCOUNTING;
 use rollcall_state::shared_group::{GroupQueue, dead_letter_inbox_id};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -143,7 +142,7 @@ pub(crate) async fn retry_shared_group_dead_letters(
     ApiQuery(query): ApiQuery<GroupDeadLettersQuery>,
 ) -> Result<Json<GroupDeadLetterChange>, Problem> {
     let cluster = cluster.get()?;
-    let Some(queue) = select_queue_with_dead_letters(cluster, &name, &query)? else { return Ok(Json(NO_CHANGE)) };
+    let Some(queue) = select_queue(cluster, &name, query.filter.as_deref())? else { return Ok(Json(NO_CHANGE)) };
     let messages = cluster.shared_queues().retry_dead_letters(&queue, query.seq).await?;
     Ok(describe_change(cluster, &queue, messages).await)
 }
@@ -163,19 +162,9 @@ pub(crate) async fn discard_shared_group_dead_letters(
     ApiQuery(query): ApiQuery<GroupDeadLettersQuery>,
 ) -> Result<Json<GroupDeadLetterChange>, Problem> {
     let cluster = cluster.get()?;
-    let Some(queue) = select_queue_with_dead_letters(cluster, &name, &query)? else { return Ok(Json(NO_CHANGE)) };
+    let Some(queue) = select_queue(cluster, &name, query.filter.as_deref())? else { return Ok(Json(NO_CHANGE)) };
     let messages = cluster.shared_queues().discard_dead_letters(&queue, query.seq).await?;
     Ok(describe_change(cluster, &queue, messages).await)
-}
-
-/// Returns the group's queue, unless it cannot have dead letters: it has none, or not every node can keep them yet.
-fn select_queue_with_dead_letters(
-    cluster: &Cluster,
-    name: &str,
-    query: &GroupDeadLettersQuery,
-) -> Result<Option<Arc<GroupQueue>>, Problem> {
-    let queue = select_queue(cluster, name, query.filter.as_deref())?;
-    Ok(queue.filter(|_| cluster.roster().level() >= GROUP_ACCOUNTING))
 }
 
 async fn describe_change(cluster: &Cluster, queue: &Arc<GroupQueue>, messages: u64) -> Json<GroupDeadLetterChange> {

@@ -21,7 +21,7 @@ pub(super) struct PendingConnect {
     has_password: bool,
     /// Whether subscriptions outlive the connection.
     is_persistent: bool,
-    pub has_stream_ended: bool,
+    has_stream_ended: bool,
     /// Whether the claim has begun. From then on it must run to its end, so that a granted session is released.
     pub is_claiming: bool,
     /// Set once the client is admitted.

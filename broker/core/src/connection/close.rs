@@ -15,7 +15,6 @@ use rollcall_proto::tenant::TENANT_PREFIX;
 use rollcall_schema::ids::GroupId;
 use rollcall_schema::roster::{ConnectionRefused, Reason, Release};
 use rollcall_schema::shard::Acknowledge;
-use rollcall_state::roster::level::SETTLED_INBOXES;
 use rollcall_util::clock::{boottime, wall_ms};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
@@ -200,7 +199,6 @@ impl Connection {
         self.deliveries.inbox.as_ref().is_some_and(|inbox| inbox.progress.is_settled())
             && self.client.requests.len() == 0
             && self.publishes.pending_acks.is_empty()
-            && self.client.listener.cluster.roster().level() >= SETTLED_INBOXES
     }
 
     /// Closes the transport and releases the session. The returned future captures as little as possible, because a
@@ -243,9 +241,7 @@ impl Connection {
                     owned.then_some(release.epoch)
                 };
                 if let Some(epoch) = epoch {
-                    // Older nodes would drop the field, and their rosters would differ.
-                    let is_inbox_settled =
-                        (is_inbox_settled || is_inbox_closed) && listener.cluster.roster().level() >= SETTLED_INBOXES;
+                    let is_inbox_settled = is_inbox_settled || is_inbox_closed;
                     let release = Release { epoch, is_inbox_settled, ..release };
                     // In a takeover, the new connection commits this release together with its own claim.
                     let is_taken_over = mailbox.notify_successors(Some(release.clone()))

@@ -24,7 +24,6 @@ use rollcall_schema::ids::Seq;
 use rollcall_schema::roster::TenantQuota;
 use rollcall_schema::roster::{self, Claim};
 use rollcall_state::message::to_body;
-use rollcall_state::roster::level::{ORDERED_CONNECTS, PROVED_SESSIONS, WILL_REVOCATION};
 use rollcall_state::tenants::describe_refusal;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, timeout};
@@ -139,15 +138,12 @@ impl Connection {
         if !self.continue_attempt() {
             return;
         }
-        // Below this level, the roster cannot tell whether a client that has sent its packets and left is back elsewhere.
-        let may_be_outdated = self.pending_connect().is_some_and(|pending| pending.has_stream_ended)
-            && self.client.listener.cluster.roster().level() < ORDERED_CONNECTS;
         match self.client.listener.cluster.lifecycle().readiness() {
-            Ok(()) if !may_be_outdated => self.authenticate(request),
+            Ok(()) => self.authenticate(request),
             Err(cause) if !self.client.listener.cluster.lifecycle().should_client_wait(&cause) => {
                 self.refuse_not_ready(cause)
             }
-            Ok(()) | Err(_) => self.client.session.handle_closed(),
+            Err(_) => self.client.session.handle_closed(),
         }
     }
 
@@ -273,8 +269,6 @@ impl Connection {
                 .requests
                 .push(ready(ConnectionResponse::Claimed(Err(ClusterError::TenantQuota(TenantQuota::Events)))));
         }
-        // Older nodes would drop these fields, and their rosters would differ.
-        let name_proof = Some(name_proof).filter(|_| self.client.listener.cluster.roster().level() >= PROVED_SESSIONS);
         if request.username.is_some() && !self.client.authorization.is_proven() {
             self.client.mailbox.mark_username_unproven();
         }
@@ -310,8 +304,8 @@ impl Connection {
             max_sessions: self.client.listener.access.max_sessions_per_client,
             device: self.client.authorization.device().is_some(),
             assigned_id: request.client_id_assigned,
-            has_proved_name: name_proof == Some(NameProof::Proved),
-            is_named_without_proof: name_proof == Some(NameProof::MissingForClientId),
+            has_proved_name: name_proof == NameProof::Proved,
+            is_named_without_proof: name_proof == NameProof::MissingForClientId,
             is_checked_for_tenants: self.client.authorization.knows_tenants,
             ..Claim::default()
         };
@@ -334,9 +328,8 @@ impl Connection {
         let listener = &self.client.listener;
         let principal =
             self.client.authorization.principal(&self.client.session, &listener.access, self.client.peername.ip());
-        // Older nodes would drop the field, and their rosters would differ.
-        let is_checked = !principal.is_superuser && listener.cluster.roster().level() >= WILL_REVOCATION;
-        is_checked.then(|| listener.access.allows_without_policy(principal, &will.topic, will.qos, will.retain))
+        (!principal.is_superuser)
+            .then(|| listener.access.allows_without_policy(principal, &will.topic, will.qos, will.retain))
     }
 
     pub(super) fn on_claim_response(&mut self, claimed: Result<ClaimOutcome, ClusterError>) {

@@ -39,7 +39,7 @@ pub(super) fn refuse_delay(client: &mut ClientState, publish: &InboundPublish, e
         DelayError::InvalidTopic(_) | DelayError::DirectMessage => {
             client.session.reject_invalid_topic(publish.token, error.description());
         }
-        DelayError::TooLong | DelayError::UpgradeNotFinalized => {
+        DelayError::TooLong => {
             client.refuse_publish(publish.token, ReasonCode::QuotaExceeded, error.description().into());
         }
     }

@@ -16,14 +16,12 @@ use rollcall_proto::time::BootTime;
 use rollcall_schema::shard::{
     DeadLetterNote, DeadLetterReason, EntryNote, InboxTarget, ShardTargets, TakeFromGroup, entry_note,
 };
-use rollcall_state::roster::level::GROUP_ACCOUNTING;
 use rollcall_state::shared_group::GroupQueue;
 
 use super::client::ClientState;
 use super::groups::SharedGroupMemberships;
 use super::inbox::InboxCursor;
 use super::requests::ConnectionResponse;
-use crate::router::Router;
 
 /// How long a message may take to reach the session's inbox. If it expires there, it never arrives.
 const INBOX_MOVE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -41,19 +39,17 @@ pub(super) enum TakeOutcome {
 /// A message that is reserved for a clean session. If it is dropped unsent, it goes back to its group.
 pub(super) struct TakenMessage {
     cluster: Cluster,
-    router: Arc<Router>,
-    /// Where it is claimed. `None` below the feature level for claims, where it has left its queue.
-    claim: Option<(Arc<GroupQueue>, u64)>,
+    /// Where it is claimed.
+    queue: Arc<GroupQueue>,
+    position: u64,
     /// `None` once it has been sent.
     delivery: Option<Delivery>,
 }
 
 impl Drop for TakenMessage {
     fn drop(&mut self) {
-        match (self.delivery.take(), &self.claim) {
-            (None, _) => {}
-            (Some(_), Some((queue, position))) => self.cluster.shared_queues().release_group_claim(queue, *position),
-            (Some(delivery), None) => self.router.redeliver(vec![delivery]),
+        if self.delivery.is_some() {
+            self.cluster.shared_queues().release_group_claim(&self.queue, self.position);
         }
     }
 }
@@ -140,10 +136,9 @@ impl SharedGroupMemberships {
     ) {
         let Some((queue, position)) = self.origin_of(id) else { return };
         let cluster = &client.listener.cluster;
-        let has_accounting = cluster.roster().level() >= GROUP_ACCOUNTING;
         let take = TakeFromGroup { inbox_id: queue.inbox_id.to_string(), position, ..TakeFromGroup::default() };
         if let Some(inbox) = inbox {
-            let note = has_accounting.then(|| return_note(cluster, &queue, earlier_deliveries + 1));
+            let note = Some(return_note(cluster, &queue, earlier_deliveries + 1));
             let target = InboxTarget {
                 note,
                 ..InboxTarget::for_delivery(client.session.client_id(), inbox.incarnation(), &delivery)
@@ -157,16 +152,13 @@ impl SharedGroupMemberships {
             });
         }
         self.exactly_once.taking_count += 1;
-        let taking =
-            cluster.shared_queues().take_from_group(queue.shard, TakeFromGroup { claims: has_accounting, ..take });
+        let taking = cluster.shared_queues().take_from_group(queue.shard, TakeFromGroup { claims: true, ..take });
         let cluster = cluster.clone();
-        let router = client.listener.router.clone();
         let delivery = Some(Delivery { share: Some(queue.subscription.clone()), ..delivery });
-        let claim = has_accounting.then_some((queue, position));
         // The task outlives the connection. Its result is then dropped, which returns the message to the group.
         let task = tokio::spawn(async move {
             Ok(if taking.await? {
-                TakeOutcome::Taken(Box::new(TakenMessage { cluster, router, claim, delivery }))
+                TakeOutcome::Taken(Box::new(TakenMessage { cluster, queue, position, delivery }))
             } else {
                 TakeOutcome::Unavailable
             })

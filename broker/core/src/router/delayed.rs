@@ -27,7 +27,6 @@ pub enum DelayError {
     TooLong,
     /// A message for a single client has no subscribers to look up when it is due.
     DirectMessage,
-    UpgradeNotFinalized,
 }
 
 impl DelayError {
@@ -38,7 +37,6 @@ impl DelayError {
                 "the delay is longer than delayed.max_delay: give a number of seconds, not a point in time"
             }
             Self::DirectMessage => "a message for a single client cannot be delayed",
-            Self::UpgradeNotFinalized => "delayed messages need a finalized upgrade: rollcall ctl upgrade finalize",
         }
     }
 }
@@ -63,9 +61,6 @@ impl Router {
         let Some(DelayedTopic { delay_secs, topic }) = parsed else { return Ok(None) };
         if Duration::from_secs(delay_secs.into()) > self.cluster.config().max_delay {
             return Err(DelayError::TooLong);
-        }
-        if !self.cluster.delayed().is_available() {
-            return Err(DelayError::UpgradeNotFinalized);
         }
         // The expiry interval begins when the message is due. It has whole seconds, of which none has really passed.
         let expires_in_ms = expires_in_ms(message, boottime()).map(|millis| millis.next_multiple_of(1_000));

@@ -42,9 +42,6 @@ pub(super) const RENAMED_FUNCTIONS: [(&str, &str); 7] = [
 ];
 /// The functions of the library whose work is quadratic in the size of their arguments.
 const UNBOUNDED_FUNCTIONS: [&str; 4] = ["distinct", "format", "indexOf", "lastIndexOf"];
-/// How the names of the functions begin that 0.2.0 lacks.
-const EXTENDED_FUNCTION_PREFIXES: [&str; 11] =
-    ["@join", "@replace", "flatten", "json.", "lists.", "math.", "merge", "read", "slice", "sort", "sum"];
 /// The size limit of a compiled regular expression, which allows about [`MAX_REGEX_STATES`].
 const MAX_REGEX_BYTES: usize = 16 << 10;
 const MAX_REGEX_STATES: usize = 512;
@@ -57,10 +54,6 @@ pub(super) static ENVIRONMENT: LazyLock<Arc<Env>> =
 static DURATION_PATTERN: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"^\s*(-?0|([-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?(h|m|s|ms|us|ns)\s*)+)$").expect("the pattern is valid")
 });
-
-pub(super) fn is_extended_function(name: &str) -> bool {
-    EXTENDED_FUNCTION_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-}
 
 pub(super) fn is_function(name: &str) -> bool {
     ENVIRONMENT.function(name).is_some() && !UNBOUNDED_FUNCTIONS.contains(&name)

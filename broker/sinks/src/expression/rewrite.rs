@@ -11,7 +11,7 @@ use cel::common::ast::{
 use super::budget::{BYTES_PER_STEP, bytes_of};
 use super::functions::{
     ARITHMETIC_FUNCTIONS, CHARGE_FUNCTION, CHARGE_TEXT_FUNCTION, CHECK_DURATION_FUNCTION, ENVIRONMENT,
-    RENAMED_FUNCTIONS, compile_regex, has_overload, is_extended_function, is_function,
+    RENAMED_FUNCTIONS, compile_regex, has_overload, is_function,
 };
 use super::{CompileError, Expression, MAX_DEPTH, UsedVariables, VariableScope};
 
@@ -38,15 +38,14 @@ pub(super) fn check_and_rewrite(
         variables: UsedVariables::new(),
         steps: 0,
         depth: 0,
-        has_extended_functions: false,
     };
     rewriter.visit_operand(&mut tree)?;
-    let Rewriter { mut variables, steps, has_extended_functions, .. } = rewriter;
+    let Rewriter { mut variables, steps, .. } = rewriter;
     for fields in variables.values_mut().flatten() {
         fields.sort_unstable();
         fields.dedup();
     }
-    Ok(Expression { tree, variables, base_steps: steps, has_extended_functions })
+    Ok(Expression { tree, variables, base_steps: steps })
 }
 
 struct Rewriter<'a> {
@@ -59,7 +58,6 @@ struct Rewriter<'a> {
     /// The steps of the nodes that were visited so far.
     steps: usize,
     depth: u16,
-    has_extended_functions: bool,
 }
 
 impl Rewriter<'_> {
@@ -178,7 +176,6 @@ impl Rewriter<'_> {
         }
         let name = call.func_name.clone();
         rename_function(call);
-        self.has_extended_functions |= is_extended_function(&name) || is_extended_function(&call.func_name);
         if !is_function(&call.func_name) {
             return Err(self.error_at(id, format!("unknown function {name}")));
         }

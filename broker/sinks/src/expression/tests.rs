@@ -176,7 +176,6 @@ fn lists_maps_and_bytes_have_their_functions() {
         ("[hex.decode('41aa6666').readFloatBE(0, 4), hex.decode('000000000000f83f').readFloatLE(0, 8)]", "[21.3,1.5]"),
     ] {
         assert_eq!(render(source, payload).expect(source), expected, "{source}");
-        assert!(Expression::compile(source, VariableScope::default()).unwrap().has_extended_functions, "{source}");
     }
     for source in
         ["b'ab'.readIntBE(1, 2)", "b'ab'.readIntLE(-1, 1)", "b'ab'.readFloatBE(0, 2)", "sum(levels)", "min([])"]

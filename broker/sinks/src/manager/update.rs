@@ -14,7 +14,6 @@ use super::SinkManager;
 use crate::definition::{REDACTED_PLACEHOLDER, SinkDefinition, SinkOutputMode};
 use crate::entry::{SINKS_SECTION, SinkEntry};
 use crate::journal::SinkJournal;
-use crate::legacy;
 use crate::messages::{is_subscribed, sink_client_id};
 use crate::setup::InvalidSinkError;
 use crate::sink::{Sink, SinkDefinitionError};
@@ -86,7 +85,7 @@ impl SinkManager {
     /// Like [`Self::put`], but changes nothing, and returns the writes for a transaction. They expect the entry `before`.
     ///
     /// # Errors
-    /// Fails if the definition is invalid, or needs a higher feature level.
+    /// Fails if the definition is invalid.
     pub async fn prepare_update(
         &self,
         name: &str,
@@ -94,11 +93,10 @@ impl SinkManager {
         definition: SinkDefinition,
     ) -> Result<SinkUpdate, PutSinkError> {
         let PendingSink { entry, position, warning } = self.build_entry(name, before, definition).await?;
-        let level = self.cluster().roster().level();
         let command = entry.map(|entry| SetRegistryEntry {
             section: SINKS_SECTION.into(),
             name: name.into(),
-            value: entry.to_value(&self.cipher, level),
+            value: entry.to_value(&self.cipher),
             expected: Some(ExpectedValue { value: before.cloned() }),
             ..SetRegistryEntry::default()
         });
@@ -163,10 +161,7 @@ impl SinkManager {
         definition: SinkDefinition,
     ) -> Result<PendingSink, PutSinkError> {
         let (mut definition, sink) = self.validate_update(before, definition)?;
-        let has_extended_rule = self.factory.prepare(name, &sink)?.rule.is_extended(&sink);
-        if let Some(level) = legacy::required_level(&sink, has_extended_rule) {
-            self.require_level(level).await?;
-        }
+        self.factory.prepare(name, &sink)?;
         let mut warning = self.discard_future_position(&mut definition).await?;
         let mut position = None;
         let previous = before.and_then(parse_value).map(SinkEntry::into_sink);

@@ -1,10 +1,8 @@
 //! Tests of the validation, redaction and filters of sink definitions.
 
 use rollcall_schema::roster::{ConnectedEvent, lifecycle_event};
-use rollcall_state::roster::level::{BRIDGES, RULES, SINK_PLACEMENT};
 
 use super::*;
-use crate::legacy::required_level;
 
 fn parse_and_check(text: &str) -> Result<Sink, Box<dyn std::error::Error>> {
     Ok(Sink::parse(&serde_json::from_str(text)?)?)
@@ -91,8 +89,8 @@ fn filters_match_on_type_client_id_and_subject() {
 }
 
 #[test]
-fn every_part_of_a_rule_needs_the_feature_level_of_rules() {
-    let level = |json: &str| required_level(&parse_and_check(json).expect("invalid sink definition"), false);
+fn every_part_of_a_rule_makes_a_sink_a_rule() {
+    let has_rule = |json: &str| parse_and_check(json).expect("invalid sink definition").has_rule();
     for rule in [
         r#"{"type":"file","condition":"true"}"#,
         r#"{"type":"file","transform":"1"}"#,
@@ -100,24 +98,9 @@ fn every_part_of_a_rule_needs_the_feature_level_of_rules() {
         r#"{"type":"topic","topic":"${{ event.node }}"}"#,
         r#"{"type":"postgres","messages":["a"],"columns":{"sender":"${Username}"}}"#,
     ] {
-        assert_eq!(level(rule), Some(RULES), "{rule}");
+        assert!(has_rule(rule), "{rule}");
     }
-    assert_eq!(level(r#"{"type":"topic","topic":"${ClientId}/${Username}"}"#), None);
-}
-
-#[test]
-fn types_and_later_settings_need_their_feature_levels() {
-    for (json, level) in [
-        (r#"{"type":"webhook","url":"http://a","messages":["a"]}"#, None),
-        (r#"{"type":"webhook","url":"http://a","mode":"raw"}"#, Some(BRIDGES)),
-        (r#"{"type":"file","messages":["a"]}"#, Some(BRIDGES)),
-        (r#"{"type":"postgres"}"#, Some(BRIDGES)),
-        (r#"{"type":"kafka","sasl":"aws-msk-iam","mode":"raw"}"#, Some(SINK_PLACEMENT)),
-        (r#"{"type":"kafka_source","group":"g"}"#, Some(SINK_PLACEMENT)),
-        (r#"{"type":"bridge","verify_hostname":true}"#, Some(SINK_PLACEMENT)),
-    ] {
-        assert_eq!(required_level(&parse_and_check(json).expect("invalid sink definition"), false), level, "{json}");
-    }
+    assert!(!has_rule(r#"{"type":"topic","topic":"${ClientId}/${Username}"}"#));
 }
 
 #[test]

@@ -42,8 +42,8 @@ pub(super) async fn supervise(fleet: Option<&mut DemoFleet>) {
 
 fn create_resources(connect_args: &ConnectArgs) -> Result<(), CtlError> {
     let node = AdminClient::new(connect_args);
-    // A new cluster answers 409 until it has raised its feature level, and 503 while a shard has no leader.
-    let is_transient = |error: &CtlError| matches!(error, CtlError::Refused { status: 409 | 503, .. });
+    // A new cluster answers 503 while a shard has no leader.
+    let is_transient = |error: &CtlError| matches!(error, CtlError::Refused { status: 503, .. });
     for (path, body) in demo_resources() {
         retry_blocking(MAX_REQUEST_ATTEMPTS, REQUEST_BACKOFF, is_transient, || node.send_json("PUT", path, &body))?;
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use rollcall_chaos::mqtt::wire::{self, ConnectPacket, InboundPacket, MqttVersion};
 use rollcall_simulator::clock;
-use rollcall_state::roster::level::DELAYED_MESSAGES;
 use tokio::time::timeout;
 
 use super::load::connect;
@@ -24,7 +23,7 @@ pub struct WaitingMessage {
 }
 
 impl ProcedureRun<'_> {
-    /// Publishes a delayed message, if the cluster supports that and the procedure must keep it.
+    /// Publishes a delayed message, if the procedure must keep it.
     pub(super) async fn publish_delayed(&self, procedure: Procedure) -> anyhow::Result<Option<WaitingMessage>> {
         let must_keep = matches!(
             procedure,
@@ -37,7 +36,7 @@ impl ProcedureRun<'_> {
         );
         // In a larger cluster, the single survivor lacks some shards.
         let survivor_has_all = procedure == Procedure::Recover && self.nodes.members.len() <= REPLICAS;
-        if !(must_keep || survivor_has_all) || self.feature_level().await? < DELAYED_MESSAGES {
+        if !(must_keep || survivor_has_all) {
             return Ok(None);
         }
 

@@ -16,7 +16,6 @@ use rollcall_chaos::api::AdminApi;
 use rollcall_chaos::mqtt::link::MqttConnection;
 use rollcall_chaos::mqtt::wire::ConnectPacket;
 use rollcall_simulator::clock;
-use rollcall_state::roster::level::RECEIPTS;
 use rollcall_state::shard_map::{SLOT_COUNT, slot_of};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -45,10 +44,11 @@ pub struct LoadRounds {
 }
 
 impl LoadRounds {
-    /// Declares the shared group. The sessions begin with the first round.
+    /// Declares the shared group, and asks for receipts. The sessions begin with the first round.
     pub async fn new(api: &AdminApi, node: usize) -> anyhow::Result<Self> {
         let group = json!({ "filter": QOS2_FILTER, "strategy": "client" });
         api.put(node, &format!("shared-groups/{GROUP_NAME}"), &group).await?;
+        api.put(node, "receipts", &json!({ "topics": [format!("{COMMAND_TOPIC}/#")] })).await?;
 
         // A split gives the upper slots to the child, so the children have absent subscribers too.
         let absent = (0..KEY_COUNT).map(|part| (key_in_part("absent-", part, KEY_COUNT), SubscriberRole::Absent));
@@ -59,6 +59,7 @@ impl LoadRounds {
             SubscriberRole::PersistentRetainedReader,
             SubscriberRole::CleanRetainedReader,
             SubscriberRole::EventReader,
+            SubscriberRole::ReceiptReader,
         ];
         let subscribers = absent.chain(online).map(|(client_id, role)| Subscriber::new(client_id, role));
         Ok(LoadRounds {
@@ -68,18 +69,6 @@ impl LoadRounds {
             repeatable_rounds: BTreeSet::new(),
             checked_deliveries: 0,
         })
-    }
-
-    /// Adds receipts to the following rounds, once the cluster's feature level has them.
-    pub async fn enable_receipts_if_supported(&mut self, api: &AdminApi, node: usize) -> anyhow::Result<()> {
-        if self.subscribers.iter().any(|subscriber| subscriber.role == SubscriberRole::ReceiptReader) {
-            return Ok(());
-        }
-        if api.get(node, "cluster?hash=false").await?["level"].as_u64() >= Some(RECEIPTS.into()) {
-            api.put(node, "receipts", &json!({ "topics": [format!("{COMMAND_TOPIC}/#")] })).await?;
-            self.subscribers.push(Subscriber::in_random_shard(SubscriberRole::ReceiptReader));
-        }
-        Ok(())
     }
 
     /// Publishes a round on the nodes with these ports, and fails unless every subscriber gets its messages.

@@ -159,8 +159,6 @@ impl ProcedureRun<'_> {
 
     /// Starts the recovered or restored nodes one by one, and lets the other members join with empty disks.
     pub(super) async fn rebuild_from(&mut self, survivors: &[usize]) -> anyhow::Result<()> {
-        // The tool was that of the current version, and has finalized the upgrade.
-        self.install_current_version();
         let first = survivors[0];
         let members = std::mem::replace(&mut self.nodes.members, survivors.iter().copied().collect());
         for node in survivors {

@@ -168,21 +168,21 @@ impl ProcedureRun<'_> {
             | Procedure::ReplaceDiskInIsolation
             | Procedure::RepairLog
             | Procedure::RestartWithSlowCopies => size >= 3,
-            Procedure::Upgrade => self.old_level.is_some(),
-            Procedure::RollBack => self.old_level.is_some() && size > 1,
-            Procedure::Split
-            | Procedure::RecoverDuringSplit
-            | Procedure::BackUpDuringSplit
-            | Procedure::SplitWithFullDisks => self.old_level.is_none(),
-            Procedure::LoseChildShard | Procedure::GrowWithFullDisks => self.old_level.is_none() && size < MAX_NODES,
-            Procedure::LoseShard | Procedure::ReplaceNodeWithFullDisks => self.old_level.is_none() && size > REPLICAS,
+            Procedure::Upgrade => self.has_old_version,
+            Procedure::RollBack => self.has_old_version && size > 1,
+            Procedure::LoseChildShard | Procedure::GrowWithFullDisks => size < MAX_NODES,
+            Procedure::LoseShard | Procedure::ReplaceNodeWithFullDisks => size > REPLICAS,
             Procedure::FillOneDisk
             | Procedure::RestoreWithFullDisks
             | Procedure::ChangeReplicas
             | Procedure::RecoverWithOutdatedShard
-            | Procedure::RecoverWithOutdatedRoster => self.old_level.is_none() && size >= 3,
+            | Procedure::RecoverWithOutdatedRoster => size >= 3,
             Procedure::ReplaceCertificates => self.certificates.is_some() && size > 1,
-            Procedure::RollingRestart
+            Procedure::Split
+            | Procedure::RecoverDuringSplit
+            | Procedure::BackUpDuringSplit
+            | Procedure::SplitWithFullDisks
+            | Procedure::RollingRestart
             | Procedure::ReloadConfiguration
             | Procedure::ChangeAddresses
             | Procedure::EnlargeFullDisks

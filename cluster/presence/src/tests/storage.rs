@@ -179,13 +179,13 @@ fn short_one_time_clients_make_room_first() {
         history.connect(&client_id);
         history.disconnect(&client_id, Reason::Normal);
     }
-    let SizeRelief::OneTimeClients(one_time) = history.view().plan_size_relief(0.5, true).unwrap() else { panic!() };
+    let SizeRelief::OneTimeClients(one_time) = history.view().plan_size_relief(0.5).unwrap() else { panic!() };
     history.emit("", lifecycle_event::Body::Erased(ErasePresence { one_time: Some(one_time), ..Default::default() }));
     let left = history.client_ids(PresenceFilter::default());
     assert!(history.store.position().unwrap().residue.expired_since_ms.is_some(), "the file needs a rewrite");
     assert!((200..700).contains(&left.len()), "{} clients are left", left.len());
     assert!(["device", "often", "once-0"].iter().all(|kept| left.contains(&kept.to_string())));
-    assert!(matches!(history.view().plan_size_relief(0.5, false).unwrap(), SizeRelief::Oldest { .. }));
+    assert!(matches!(history.view().plan_size_relief(1.0).unwrap(), SizeRelief::Oldest { .. }));
 }
 
 #[test]

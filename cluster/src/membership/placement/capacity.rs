@@ -7,7 +7,7 @@ use rollcall_schema::node::PingReply;
 use rollcall_state::roster::{DiskCapacity, NodeRoom};
 
 use crate::node::disk_space::room_for_replicas;
-use crate::node::low_disk::{KnownDisk, ReplicaAdmission};
+use crate::node::low_disk::ReplicaAdmission;
 use crate::replica::RosterReplica;
 
 /// Returns what limits the placement of replicas. `replies` has the status of each node that responds.
@@ -28,11 +28,7 @@ pub(crate) fn disk_capacity(
     let may_use_reserve = nodes.len() <= roster.shards().replicas() as usize;
     drop(roster);
     for node in nodes {
-        let mut room = match admission.disk_of(node) {
-            KnownDisk::Reported(report) => room_for_replicas(&report),
-            KnownDisk::NotReported => NodeRoom::default(),
-            KnownDisk::OlderVersion => continue,
-        };
+        let mut room = admission.disk_of(node).map_or_else(NodeRoom::default, |report| room_for_replicas(&report));
         if !may_use_reserve {
             room.for_repair_bytes = room.above_reserve_bytes;
         }

@@ -30,7 +30,7 @@ pub(super) async fn prepare_child(
         return Ok(true);
     }
     // A node that is not up may be replaying roster entries from before the child moved away.
-    if !replica.is_up() || !groups.bodies().detaches_snapshots() {
+    if !replica.is_up() {
         return Ok(false);
     }
     // Without first voters the replica starts empty. It then cannot campaign, and gets its state from the leader.

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use rollcall_schema::ids::{GroupId, NodeEpoch, NodeId};
 use rollcall_schema::roster::{NodeState, PlaceShards, ShardPlacement, SplitShard, roster_command};
-use rollcall_state::roster::level::SHARD_SPLITS;
 use rollcall_state::roster::{DiskCapacity, Roster};
 use tokio::time::Instant;
 
@@ -89,8 +88,8 @@ impl PlacementController {
         self.roster_membership.tick(self.state.unsettled.is_empty()).await;
     }
 
-    /// Records new shards and changes of the nodes. Returns the version of the map, if shards can split.
-    fn observe_roster(&mut self) -> Option<u32> {
+    /// Records new shards and changes of the nodes. Returns the version of the map.
+    fn observe_roster(&mut self) -> u32 {
         let roster = self.replica.roster();
         self.state.unsettled.extend((self.state.seen_shard_count + 1..=roster.shards().count()).map(GroupId));
         self.state.seen_shard_count = roster.shards().count();
@@ -99,7 +98,7 @@ impl PlacementController {
             self.state.nodes = nodes;
             self.state.steady_since = Instant::now();
         }
-        (roster.level() >= SHARD_SPLITS).then(|| roster.shards().map().version())
+        roster.shards().map().version()
     }
 
     async fn record_balance(&self) {
@@ -140,7 +139,7 @@ impl PlacementController {
         }
     }
 
-    async fn propose_placements(&mut self, map_version: Option<u32>) {
+    async fn propose_placements(&mut self, map_version: u32) {
         let changes = self.plan_changes();
         if changes.is_empty() {
             return;
@@ -157,7 +156,8 @@ impl PlacementController {
             return;
         }
         let shards: Vec<GroupId> = step.iter().map(|placement: &ShardPlacement| placement.shard()).collect();
-        let command = roster_command::Kind::PlaceShards(PlaceShards { placements: step, map_version });
+        let command =
+            roster_command::Kind::PlaceShards(PlaceShards { placements: step, map_version: Some(map_version) });
         if let Err(error) = self.proposals.propose(command).await {
             tracing::warn!(%error, "failed to propose shard placement");
         }
@@ -189,15 +189,12 @@ impl PlacementController {
         let capacity = disk_capacity(&self.replica, &self.admission, &self.peer_monitor.replies_of_all_nodes());
         let roster = self.replica.roster();
         let mut changes = roster.shard_planner().next_placements(&nodes, &capacity);
-        // Only a replica that is up to date reports its size, and a shard of unknown size would seem to fit anywhere. Older
-        // versions may never report one.
-        if nodes.iter().all(|node| capacity.rooms.contains_key(node)) {
-            changes.retain(|change| {
-                let current = roster.shards().placement(change.shard()).filter(|current| current.formed);
-                let adds_replica = current.is_some_and(|current| change.members().any(|node| !current.is_on(node)));
-                !adds_replica || capacity.shard_bytes.contains_key(&change.shard())
-            });
-        }
+        // Only a replica that is up to date reports its size, and a shard of unknown size would seem to fit anywhere.
+        changes.retain(|change| {
+            let current = roster.shards().placement(change.shard()).filter(|current| current.formed);
+            let adds_replica = current.is_some_and(|current| change.members().any(|node| !current.is_on(node)));
+            !adds_replica || capacity.shard_bytes.contains_key(&change.shard())
+        });
         changes
     }
 
@@ -233,8 +230,6 @@ impl PlacementController {
 /// What keeps all shards from splitting.
 #[derive(Debug, thiserror::Error)]
 pub enum SplitObstacle {
-    #[error("the upgrade is not finalized")]
-    PendingUpgrade,
     #[error("{0} is down, stopping or leaving")]
     UnsteadyNode(String),
     #[error("{0} is low on disk space")]
@@ -242,9 +237,6 @@ pub enum SplitObstacle {
 }
 
 pub(crate) fn split_obstacle(disk_space: &DiskSpaceMonitor, roster: &Roster) -> Option<SplitObstacle> {
-    if roster.level() < SHARD_SPLITS {
-        return Some(SplitObstacle::PendingUpgrade);
-    }
     if let Some(node) = roster.nodes().iter().find(|node| node.leaving || node.state() != NodeState::Up) {
         return Some(SplitObstacle::UnsteadyNode(node.name.clone()));
     }

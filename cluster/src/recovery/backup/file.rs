@@ -34,7 +34,7 @@ impl BackupOutput {
     }
 
     pub(super) async fn write_record(&mut self, kind: Kind) -> io::Result<()> {
-        let mut bytes = self.writer.encode_record(&encode(kind));
+        let mut bytes = self.writer.encode_record(&BackupRecord { kind: Some(kind) }.encode_to_vec());
         self.bytes_sent += bytes.len() as u64;
         let receiver_closed = || io::Error::other("the receiver has disconnected or stalled");
         // The timeout applies to each piece, so that a large record needs no faster line than a small one.
@@ -56,14 +56,6 @@ impl BackupOutput {
             let _ = self.write_record(Kind::Failed(reason)).await;
         }
     }
-}
-
-fn encode(kind: Kind) -> Vec<u8> {
-    // `backup.proto` explains why.
-    let for_older_versions = matches!(kind, Kind::Audit(_)).then(|| Kind::State(Bytes::new()));
-    let mut payload = BackupRecord { kind: for_older_versions }.encode_to_vec();
-    payload.extend(BackupRecord { kind: Some(kind) }.encode_to_vec());
-    payload
 }
 
 /// Why a backup file cannot be read.
@@ -127,24 +119,7 @@ fn read_record<R: Read>(reader: &mut BackupReader<R>) -> Result<Kind, BackupRead
 
 #[cfg(test)]
 mod tests {
-    use rollcall_schema::backup::BackupAudit;
-
     use super::*;
-
-    /// What versions without the audit log know of a record.
-    #[derive(Clone, PartialEq, prost::Message)]
-    struct OlderRecord {
-        #[prost(bytes = "vec", optional, tag = "4")]
-        state: Option<Vec<u8>>,
-    }
-
-    #[test]
-    fn older_versions_read_an_audit_record_as_an_empty_state() {
-        let audit = Kind::Audit(BackupAudit { node: "a".into(), entries: "{}\n".into(), is_incomplete: false });
-        let payload = encode(audit.clone());
-        assert_eq!(BackupRecord::decode(&payload[..]).unwrap().kind, Some(audit));
-        assert_eq!(OlderRecord::decode(&payload[..]).unwrap().state, Some(Vec::new()));
-    }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_receiver_without_progress_times_out() {

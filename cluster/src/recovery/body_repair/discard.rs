@@ -10,13 +10,15 @@ use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_schema::shard::{DeadLetterNote, DeadLetterReason, DiscardBodies, InboxTarget, shard_command};
 use tokio::time::{Instant, timeout};
 
-use super::MAX_NAMED_HOLDERS;
 use crate::consensus::group_labels::group_name;
 use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::replica::shard::ShardReplica;
 use crate::shard::ShardRouter;
+
+/// How many topics and queues the log names for the messages that cannot be repaired.
+const MAX_NAMED_HOLDERS: usize = 10;
 
 /// For how long the replicas must give the same answer before a body is given up. Meanwhile a read error may pass, another
 /// replica may repair its own file, or one that is behind may get the body from the leader's log.

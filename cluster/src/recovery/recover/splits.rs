@@ -20,8 +20,7 @@ impl OfflineStorage {
     pub(super) async fn create_child(&self, child: GroupId, map: &ShardMap, voter: NodeId) -> Result<(), RecoverError> {
         let missing = || io::Error::other(format!("no replica on this node contains shard {child}"));
         let parent_id = map.origin_of(child).ok_or_else(missing)?.parent();
-        // A recovery finalizes an upgrade, so no older version will open the directory.
-        self.dir.format().enable_body_files()?;
+        self.dir.raise_format()?;
         let (mut parent, files) = self.read_shard(parent_id)?;
         let mut children = Vec::new();
         let apply = |index, time, batch: ShardBatch| {

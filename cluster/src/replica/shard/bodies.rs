@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,10 +51,8 @@ pub(super) struct ReplicaBodies {
     files: Mutex<BodyFileSet>,
     /// The garbage that the last compaction has left in the files.
     pub kept_garbage_bytes: AtomicU64,
-    /// The size of the bodies that the latest snapshot contains itself.
+    /// The size of the bodies that the latest snapshot contains itself, as one of format 1 does.
     pub inline_bytes: AtomicU64,
-    /// Whether files were only a cache, so that no snapshot has relied on them yet.
-    pub has_cache_files: AtomicBool,
     /// When the last spill has failed, unless one has succeeded since.
     spill_failed_at: Mutex<Option<BootTime>>,
     pub partial_repairs: Mutex<PartialRepairs>,
@@ -64,7 +62,6 @@ impl ReplicaBodies {
     pub fn new(storage: Arc<BodyStorage>, budget_bytes: u64) -> ReplicaBodies {
         ReplicaBodies {
             files: Mutex::new(storage.store.empty_set()),
-            has_cache_files: AtomicBool::new(!storage.detaches_snapshots()),
             storage,
             budget_bytes: AtomicU64::new(budget_bytes),
             kept_garbage_bytes: AtomicU64::new(0),
@@ -278,11 +275,9 @@ impl ShardReplica {
         Ok((shard, files))
     }
 
-    /// Prepares to store the bodies of a leader's snapshot of `size_bytes`. Returns `None` if the data format keeps them in
-    /// the snapshot.
-    pub(crate) fn begin_body_import(&self, size_bytes: u64) -> Option<BodyImport> {
-        let storage = &self.bodies.storage;
-        storage.detaches_snapshots().then(|| BodyImport::new(self.bodies.files(), storage.file_bytes(size_bytes)))
+    /// Prepares to store the bodies of a leader's snapshot of `size_bytes`.
+    pub(crate) fn begin_body_import(&self, size_bytes: u64) -> BodyImport {
+        BodyImport::new(self.bodies.files(), self.bodies.storage.file_bytes(size_bytes))
     }
 
     /// Returns the size of this replica's files, without the shares of other shards.
@@ -342,8 +337,7 @@ impl ShardReplica {
     pub(crate) fn reusable_bytes(&self, ranges: &[BodyRange]) -> u64 {
         let first_unsaved_id = self.shard().bodies().first_unsaved_id();
         let end = self.next_damaged_range(0).map_or(first_unsaved_id, |damaged| damaged.start);
-        let is_reusable = |range: &&BodyRange| range.last_id < end && self.bodies.storage.detaches_snapshots();
-        ranges.iter().filter(is_reusable).map(|range| range.size_bytes).sum()
+        ranges.iter().filter(|range| range.last_id < end).map(|range| range.size_bytes).sum()
     }
 
     pub(super) fn estimate_snapshot_cost(&self) -> SnapshotCost {
@@ -355,14 +349,10 @@ impl ShardReplica {
         let kept_garbage_bytes = self.bodies.kept_garbage_bytes.load(Ordering::Relaxed).min(max_garbage_bytes);
         let reclaimable_garbage = garbage_bytes.saturating_sub(kept_garbage_bytes);
         let inline_bytes = self.bodies.inline_bytes.load(Ordering::Relaxed);
-        let BodyTotals { count, bytes } = bodies.totals();
+        let count = bodies.totals().count;
         let state_bytes = count * SNAPSHOT_BYTES_PER_BODY
             + shard.inbox_count() as u64 * SNAPSHOT_BYTES_PER_INBOX
             + shard.delayed_totals().count * SNAPSHOT_BYTES_PER_DELAYED;
-        if !self.bodies.storage.detaches_snapshots() {
-            let reclaimable_bytes = reclaimable_garbage + inline_bytes.saturating_sub(bytes);
-            return SnapshotCost { write_bytes: state_bytes + bytes, reclaimable_bytes, ..SnapshotCost::default() };
-        }
         let unsaved = bodies.unsaved_totals();
         let is_memory_short = unsaved.memory_bytes() > self.bodies.max_memory_bytes(bodies) / 2;
         // No file can be deleted without a snapshot, so there must always be room for one.

@@ -23,15 +23,12 @@ pub(super) struct FrozenShard {
     replica: Arc<ShardReplica>,
     shard: Shard,
     files: BodyFileSet,
-    /// Whether its snapshot refers to the files. It is decided once, because the data format may rise at any moment.
-    is_detached: bool,
 }
 
 impl FrozenShard {
     pub fn new(replica: Arc<ShardReplica>) -> FrozenShard {
         let (shard, files) = replica.clone_with_files();
-        let is_detached = replica.bodies.storage.detaches_snapshots();
-        FrozenShard { replica, shard, files, is_detached }
+        FrozenShard { replica, shard, files }
     }
 
     /// Writes all unsaved bodies to new files.
@@ -100,17 +97,6 @@ impl FrozenShard {
         Ok(())
     }
 
-    /// Verifies the files before the first snapshot that refers to them. That one replaces the snapshot and the log from
-    /// which a damaged body can still be repaired.
-    fn verify_cache_files(&self) -> io::Result<()> {
-        let replica_bodies = &self.replica.bodies;
-        if replica_bodies.has_cache_files.load(Ordering::Relaxed) {
-            self.files.verify().inspect_err(|error| replica_bodies.storage.report_read_error(error))?;
-            replica_bodies.has_cache_files.store(false, Ordering::Relaxed);
-        }
-        Ok(())
-    }
-
     /// Makes the replica use these files. A body that is live there and older than this copy is live here too.
     fn publish_files(&self) {
         let end_of_saved = self.shard.bodies().first_unsaved_id();
@@ -136,23 +122,19 @@ impl FrozenState for FrozenShard {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, "a child of the shard still needs its log"));
         }
         self.replica.packed_target_count.store(0, Ordering::Relaxed);
-        if self.is_detached {
-            self.save_bodies()?;
-        }
+        self.save_bodies()?;
         self.compact()
     }
 
     fn write_snapshot(&self, writer: &mut SnapshotWriter) -> io::Result<()> {
-        let inline_bytes = if self.is_detached {
-            self.verify_cache_files()?;
-            self.shard.write_detached_to(writer)?;
-            writer.refer_to(self.files.clone());
-            0
-        } else {
-            self.write_to(writer)?;
-            self.shard.body_bytes()
-        };
-        self.replica.bodies.inline_bytes.store(inline_bytes, Ordering::Relaxed);
+        let replica_bodies = &self.replica.bodies;
+        // A snapshot of format 1 has its bodies, and can repair a damaged file only until this one replaces it.
+        if replica_bodies.inline_bytes.load(Ordering::Relaxed) > 0 {
+            self.files.verify().inspect_err(|error| replica_bodies.storage.report_read_error(error))?;
+        }
+        self.shard.write_detached_to(writer)?;
+        writer.refer_to(self.files.clone());
+        replica_bodies.inline_bytes.store(0, Ordering::Relaxed);
         Ok(())
     }
 

@@ -24,8 +24,6 @@ const MAX_PLACEHOLDER_BYTES: usize = 1 << 20;
 pub(super) struct PartialRepairs {
     /// The bodies that other replicas have sent.
     fetched: BTreeMap<u64, Bytes>,
-    /// The bodies that no replica can read.
-    lost_ids: BTreeSet<u64>,
 }
 
 impl PartialRepairs {
@@ -78,18 +76,12 @@ impl ShardReplica {
         ids.iter().map(describe).collect()
     }
 
-    /// Records that every replica has failed to read these bodies.
-    pub(crate) fn mark_lost(&self, ids: &BTreeSet<u64>) {
-        self.bodies.partial_repairs.lock().lost_ids.extend(ids);
-    }
-
     /// Serves these bodies from memory while their file cannot be replaced.
     pub(crate) fn keep_fetched(&self, fetched: &BTreeMap<u64, Bytes>) {
         let mut repairs = self.bodies.partial_repairs.lock();
         let count_before = repairs.fetched.len();
         let mut kept_bytes: usize = repairs.fetched.values().map(Bytes::len).sum();
         for (id, body) in fetched {
-            repairs.lost_ids.remove(id);
             if kept_bytes < MAX_FETCHED_BYTES && !repairs.fetched.contains_key(id) {
                 kept_bytes += body.len();
                 // A slice would keep the whole reply in memory.
@@ -103,14 +95,9 @@ impl ShardReplica {
         }
     }
 
-    /// Forgets the lost and the fetched bodies. Call it once no file is damaged.
+    /// Forgets the fetched bodies. Call it once no file is damaged.
     pub(crate) fn clear_partial_repairs(&self) {
         *self.bodies.partial_repairs.lock() = PartialRepairs::default();
-    }
-
-    /// Returns whether a body was [marked as lost](Self::mark_lost), so that waiting for its repair is useless.
-    pub(crate) fn is_lost(&self, body: &BodyRef) -> bool {
-        matches!(body, BodyRef::Spilled(id) if self.bodies.partial_repairs.lock().lost_ids.contains(id))
     }
 
     /// Returns those of the bodies `ids` that this replica has and can read, until they add up to `max_bytes`. It does

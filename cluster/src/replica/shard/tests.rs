@@ -36,11 +36,8 @@ struct ReplicaFixture {
 }
 
 impl ReplicaFixture {
-    /// Opens a replica in data format 2.
     fn new(budget_bytes: u64) -> Self {
-        let fixture = Self::open(TempDir::new().unwrap(), budget_bytes);
-        fixture.data_dir.format().enable_body_files().unwrap();
-        fixture
+        Self::open(TempDir::new().unwrap(), budget_bytes)
     }
 
     fn open(tmp: TempDir, budget_bytes: u64) -> Self {
@@ -100,6 +97,14 @@ impl ReplicaFixture {
         writer.finish(self.last_batch, b"").unwrap()
     }
 
+    /// Stores a snapshot that contains its bodies, as data format 1 has them, and restarts from it.
+    fn restart_from_format_1(self) -> Self {
+        let mut writer = self.snapshots.begin().unwrap();
+        self.replica.clone().freeze().write_to(&mut writer).unwrap();
+        writer.finish(self.last_batch, b"").unwrap();
+        self.restart(SMALL_BUDGET_BYTES)
+    }
+
     fn receive_snapshot_of(&mut self, leader: &ReplicaFixture) {
         self.try_receive_snapshot_of(leader).unwrap();
     }
@@ -109,7 +114,7 @@ impl ReplicaFixture {
         let mut files = leader.replica.bodies.storage.store.set_of(stored.body_files.as_ref().unwrap())?.reader();
         let size = AttachedSize::of(stored.open()?)?;
         let mut stream = BodyAttacher::new(stored.open()?, move |id| files.read(id))?;
-        let mut import = SnapshotImport::new(self.snapshots.begin().unwrap(), self.replica.begin_body_import(0));
+        let mut import = SnapshotImport::new(self.snapshots.begin().unwrap(), Some(self.replica.begin_body_import(0)));
         assert_eq!(io::copy(&mut stream, &mut import)?, size.total_bytes);
         self.install(&import.finish(stored.index, b"").unwrap());
         Ok(())
@@ -169,17 +174,17 @@ fn body_that_is_consumed_before_a_snapshot_reaches_no_file() {
 
 #[test]
 fn shard_stays_within_its_budget_including_its_index_in_both_formats() {
-    let format_1 = ReplicaFixture::open(TempDir::new().unwrap(), SMALL_BUDGET_BYTES);
-    for mut fixture in [format_1, ReplicaFixture::new(SMALL_BUDGET_BYTES)] {
-        for first in (0..2_000).step_by(100) {
-            fixture.retain(first..first + 100, &PAYLOAD);
-            assert!(fixture.memory_bytes() <= SMALL_BUDGET_BYTES);
-        }
-        let contents = fixture.contents();
-        fixture.take_snapshot();
-        let restarted = fixture.restart(SMALL_BUDGET_BYTES);
-        assert!(restarted.memory_bytes() <= SMALL_BUDGET_BYTES && restarted.contents() == contents);
+    let mut fixture = ReplicaFixture::new(SMALL_BUDGET_BYTES);
+    for first in (0..2_000).step_by(100) {
+        fixture.retain(first..first + 100, &PAYLOAD);
+        assert!(fixture.memory_bytes() <= SMALL_BUDGET_BYTES);
     }
+    let contents = fixture.contents();
+    let fixture = fixture.restart_from_format_1();
+    assert!(fixture.memory_bytes() <= SMALL_BUDGET_BYTES && fixture.contents() == contents);
+    fixture.take_snapshot();
+    let fixture = fixture.restart(SMALL_BUDGET_BYTES);
+    assert!(fixture.memory_bytes() <= SMALL_BUDGET_BYTES && fixture.contents() == contents);
 }
 
 #[test]
@@ -192,19 +197,34 @@ fn self_contained_snapshot_uses_only_the_memory_that_the_replaced_state_leaves()
 }
 
 #[test]
-fn snapshot_is_self_contained_until_the_format_rises_and_migration_keeps_the_files() {
-    let mut fixture = ReplicaFixture::open(TempDir::new().unwrap(), SMALL_BUDGET_BYTES);
+fn snapshot_of_format_1_is_replaced_and_its_spilled_files_are_kept() {
+    let mut fixture = ReplicaFixture::new(SMALL_BUDGET_BYTES);
     fixture.retain(0..1_000, &PAYLOAD);
-    assert_eq!(fixture.take_snapshot().body_files, None);
-    assert_eq!(fixture.replica.snapshot_cost().reclaimable_bytes, 0);
+    let fixture = fixture.restart_from_format_1();
     let spilled_files = fixture.files();
     let contents = fixture.contents();
-    fixture.data_dir.format().enable_body_files().unwrap();
     let cost = fixture.replica.snapshot_cost();
     assert!(cost.reclaimable_bytes > 1_000_000 && cost.write_bytes < SMALL_BUDGET_BYTES, "{cost:?}");
     assert!(fixture.take_snapshot().body_files.is_some());
     assert!(fixture.files().is_superset(&spilled_files));
     assert!(fixture.restart(SMALL_BUDGET_BYTES).contents() == contents);
+}
+
+#[test]
+fn snapshot_of_format_1_is_kept_while_a_spilled_file_is_damaged() {
+    let mut fixture = ReplicaFixture::new(SMALL_BUDGET_BYTES);
+    fixture.retain(0..1_000, &PAYLOAD);
+    let fixture = fixture.restart_from_format_1();
+    let files = fixture.replica.bodies.files();
+    let (_, file) = files.ranges(u64::MAX).next().unwrap();
+    let mut content = std::fs::read(file.path()).unwrap();
+    let middle = content.len() / 2;
+    content[middle] ^= 1;
+    std::fs::write(file.path(), content).unwrap();
+    let mut frozen = fixture.replica.clone().freeze();
+    frozen.update_files().unwrap();
+    let error = frozen.write_snapshot(&mut fixture.snapshots.begin().unwrap()).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::InvalidData);
 }
 
 #[test]

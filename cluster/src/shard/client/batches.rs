@@ -13,7 +13,6 @@ use rollcall_schema::shard::{ShardBatch, ShardCommand, shard_command, shard_outc
 use rollcall_state::inbox::is_client_publish;
 use rollcall_state::message::from_body;
 use rollcall_state::roster::SessionOwner;
-use rollcall_state::roster::level::{ORDERED_TAKEOVER, PACKED_TARGETS};
 use rollcall_state::shard_map::ShardMap;
 use rollcall_state::tenants::TenantMode;
 use rollcall_util::watch::WatchExt as _;
@@ -23,9 +22,9 @@ use super::{RefusedBatch, ShardClient};
 use crate::consensus::leader_service::CommittedBatch;
 use crate::consensus::propose::{BatchSequencer, OutgoingBatch, ProposalSource};
 use crate::replica::shard::BatchListener as _;
+use crate::shard::ShardRouter;
 use crate::shard::queue::{PublishSource, ReplySlot};
 use crate::shard::target_packer::{PackingLimits, RemovedTargets, TargetPacker};
-use crate::shard::{ShardRouter, legacy};
 use crate::transport::peers::MAX_BATCH_BYTES;
 
 /// How long lazy commands wait for others.
@@ -100,7 +99,7 @@ impl ProposalSource for ShardProposalSource {
             self.reroute(sequencer).await;
             return None;
         }
-        if self.needs_deadline(self.unsent.front()?) && !self.wait_for_route_lease(sequencer).await {
+        if Self::needs_deadline(self.unsent.front()?) && !self.wait_for_route_lease(sequencer).await {
             return None;
         }
         let batch = self.unsent.pop_front().filter(|batch| !batch.commands.is_empty())?;
@@ -162,7 +161,7 @@ impl ShardProposalSource {
         sequencer: &mut BatchSequencer,
         in_flight_before: u32,
     ) -> OutgoingBatch {
-        let deadline_ms = if self.needs_deadline(&unsent) { self.batch_deadline() } else { 0 };
+        let deadline_ms = if Self::needs_deadline(&unsent) { self.batch_deadline() } else { 0 };
         let (commands, replies): (Vec<_>, Vec<_>) = unsent.commands.into_iter().unzip();
         let epoch = sequencer.epoch;
         let number = sequencer.next_number();
@@ -222,15 +221,10 @@ impl ShardProposalSource {
         OutgoingBatch { bytes, proposal: proposal.boxed() }
     }
 
-    /// Encodes a batch for the cluster's feature level.
+    /// Packs the targets of a batch, and encodes it.
     fn encode(&mut self, mut batch: ShardBatch) -> EncodedBatch {
-        let (level, now) = {
-            let roster = self.client.env.replica.roster();
-            (roster.level(), roster.time())
-        };
-        legacy::downgrade_batch(level, &mut batch);
-        let removed_targets =
-            if level >= PACKED_TARGETS { self.packer.pack(&mut batch, now) } else { RemovedTargets::default() };
+        let now = self.client.env.replica.roster().time();
+        let removed_targets = self.packer.pack(&mut batch, now);
         EncodedBatch { bytes: batch.encode_to_vec().into(), removed_targets }
     }
 
@@ -272,9 +266,8 @@ impl ShardProposalSource {
     }
 
     /// Returns whether the batch needs a deadline, because it has messages of clients.
-    fn needs_deadline(&self, batch: &UnsentBatch) -> bool {
-        self.client.env.replica.topology().level >= ORDERED_TAKEOVER
-            && batch.commands.iter().any(|(command, _)| is_client_publish(command))
+    fn needs_deadline(batch: &UnsentBatch) -> bool {
+        batch.commands.iter().any(|(command, _)| is_client_publish(command))
     }
 
     /// Waits for a valid route lease, and returns false if the node epoch ends first.

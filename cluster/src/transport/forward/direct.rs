@@ -82,7 +82,7 @@ async fn read_preface(socket: &mut NodeSocket) -> io::Result<()> {
 /// connection fails or falls silent.
 ///
 /// # Errors
-/// If the socket fails, or the peer does not know direct links: an older version, or a proxy for HTTP/2.
+/// If the socket fails, or a proxy for HTTP/2 is in the way.
 pub(super) async fn open(mut socket: NodeSocket) -> io::Result<(MessageWriter, BoxStream<'static, ForwardAck>)> {
     write_preface(&mut socket).await?;
     read_preface(&mut socket).await?;

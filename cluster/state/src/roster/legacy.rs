@@ -1,7 +1,7 @@
 //! How the roster behaves below today's feature [`level`], where it must give the same results as older versions.
 //!
-//! This is needed during a rolling upgrade, and to replay an old log. Mostly, a command is reduced to the fields that the
-//! older version knew, and then takes today's path.
+//! This replays the stored logs of earlier releases, so it must never change. Mostly, a command is reduced to the fields
+//! that the older version knew, and then takes today's path.
 
 use rollcall_proto::topic::EVENT_TOPIC_ROOTS;
 use rollcall_schema::roster::{

@@ -60,11 +60,6 @@ impl Roster {
         self.recovery.as_ref().map_or(0, |recovery| recovery.generation)
     }
 
-    /// Returns the feature level that a new member must support. A recovery writes its entry before the level has risen.
-    pub fn min_member_level(&self) -> u32 {
-        if self.recovery.is_some() { self.level().max(RECOVERY_GENERATIONS) } else { self.level() }
-    }
-
     /// Returns the epoch above which new connections are numbered. Shards may know lower ones that the roster has lost.
     pub(super) fn base_epoch(&self) -> Epoch {
         Epoch(base_number(self.generation()))

@@ -11,7 +11,7 @@ use rollcall_schema::ids::{LogTime, NodeId};
 use rollcall_schema::roster::{NodeRecord, SetRegistryEntry};
 use serde::{Deserialize, Serialize};
 
-use super::level::{MAX_AUTOMATIC_LEVEL, REGISTRY};
+use super::level::MIN_LEVEL;
 use super::nodes::NodeTable;
 use super::registry::Registry;
 
@@ -60,15 +60,14 @@ fn set_entry_command(section: &str, name: &str, value: Bytes) -> SetRegistryEntr
 
 /// Finalizes `level` within a log entry that older versions cannot apply.
 pub(super) fn finalize_level(registry: &mut Registry, level: u32) {
-    if finalized_level(registry) < level {
+    if stored_finalized_level(registry) < level {
         registry.set(FEATURES_SECTION, FINALIZED_LEVEL_ENTRY, Some(level.to_string().into()));
     }
 }
 
-fn finalized_level(registry: &Registry) -> u32 {
+fn stored_finalized_level(registry: &Registry) -> u32 {
     let stored = registry.get(FEATURES_SECTION, FINALIZED_LEVEL_ENTRY);
-    let level = stored.and_then(|value| str::from_utf8(value).ok()?.parse().ok());
-    level.unwrap_or(0).max(MAX_AUTOMATIC_LEVEL)
+    stored.and_then(|value| str::from_utf8(value).ok()?.parse().ok()).unwrap_or(0)
 }
 
 /// The parts of the roster that decide how far an upgrade has come.
@@ -83,21 +82,12 @@ pub struct UpgradeProgress<'a> {
 impl UpgradeProgress<'_> {
     /// Returns the level up to which the cluster may rise without a wait.
     pub fn finalized_level(&self) -> u32 {
-        finalized_level(self.registry)
-    }
-
-    /// Returns whether the cluster has yet to reach the level of its first version. Every release leaves it above
-    /// [`REGISTRY`], and the leader of a new cluster stores the finalized level before it goes further.
-    fn is_new(&self) -> bool {
-        self.level <= REGISTRY
+        stored_finalized_level(self.registry).max(MIN_LEVEL)
     }
 
     /// Returns the level up to which a leader that supports `supported` may raise the cluster at `now`, provided that all
     /// members confirm their support.
     pub fn permitted_level(&self, supported: u32, now: LogTime) -> u32 {
-        if self.is_new() {
-            return supported;
-        }
         let due = self.pending(supported).filter(|pending| pending.finalizes_at.is_some_and(|at| at <= now));
         due.map_or(0, |pending| pending.level).max(self.finalized_level()).min(supported)
     }
@@ -107,7 +97,7 @@ impl UpgradeProgress<'_> {
         if self.level >= supported {
             return None;
         }
-        let is_finalized = self.is_new() || self.finalized_level() >= supported;
+        let is_finalized = self.finalized_level() >= supported;
         let mut reports = Vec::new();
         let mut outdated_nodes = Vec::new();
         let mut offline_nodes = Vec::new();
@@ -142,7 +132,7 @@ impl UpgradeProgress<'_> {
         finalize_after_ms: Option<u64>,
         now: LogTime,
     ) -> Option<SetRegistryEntry> {
-        if self.is_new() || self.level.max(self.finalized_level()) >= supported {
+        if self.level.max(self.finalized_level()) >= supported {
             return None;
         }
         let node = self.nodes.get(node)?;

@@ -128,20 +128,20 @@ pub struct SharedGroupScheduler {
 
 impl SharedGroupScheduler {
     /// Records that a member holds a message. Returns whether its lane was free.
-    fn hold<M>(&mut self, id: MemberId, item: &QueueItem<M>, now_ms: u64) -> bool {
+    fn hold<M>(&mut self, id: MemberId, item: &QueueItem<M>) -> bool {
         let is_retry = self.is_retry(item.position);
         let Some(member) = self.members.get_mut(&id) else { return false };
         let is_exclusive = is_retry || item.is_exactly_once && member.is_exactly_once;
         let was_free = self.lanes.update(item.key, |lane| lane.hold(id, item.position, is_exclusive));
         member.lane_count += usize::from(was_free);
-        member.hold(HeldMessage { position: item.position, key: item.key, bytes: item.bytes, is_retry }, now_ms);
+        member.hold(HeldMessage { position: item.position, key: item.key, bytes: item.bytes, is_retry });
         was_free
     }
 
     /// Removes a held message from its member and its lane.
-    fn release(&mut self, id: MemberId, position: u64, now_ms: u64) -> Option<HeldMessage> {
+    fn release(&mut self, id: MemberId, position: u64) -> Option<HeldMessage> {
         let member = self.members.get_mut(&id)?;
-        let message = member.release(position, now_ms)?;
+        let message = member.release(position)?;
         member.lane_count -= usize::from(self.lanes.update(message.key, |lane| lane.release()));
         Some(message)
     }

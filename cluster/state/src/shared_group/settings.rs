@@ -104,16 +104,6 @@ impl ShareStrategy {
     }
 }
 
-impl SharedGroupEntry {
-    /// Returns whether it has a setting that versions below the feature level for accounting lack.
-    pub fn needs_accounting(&self) -> bool {
-        self.overflow == Some(QueueOverflow::Reject)
-            || self.retry_backoff_ms.is_some()
-            || self.max_dead_letters.is_some()
-            || self.on_error_ack.is_some()
-    }
-}
-
 impl SharedGroupSettings {
     /// Returns the delay after this many failed deliveries of a message. It doubles with each.
     pub fn retry_delay(&self, failure_count: u32) -> Duration {

@@ -51,7 +51,7 @@ pub fn set_clock_offset(node: &NodeSpec, seconds: i64) {
     clock::set_wall_clock_offset(machine_of(node), seconds);
 }
 
-/// Makes a node act as an older version, which supports no feature level above `level`.
-pub fn limit_feature_level(node: &NodeSpec, level: Option<u32>) {
-    machines::limit_feature_level(machine_of(node), level);
+/// Makes a node stand for the version whose highest feature level is `level`.
+pub fn set_feature_level(node: &NodeSpec, level: Option<u32>) {
+    machines::set_feature_level(machine_of(node), level);
 }

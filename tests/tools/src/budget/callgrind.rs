@@ -6,7 +6,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use futures_util::future::join_all;
-use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use rollcall_testkit::binary::rollcall_binary;
 use rollcall_testkit::client::HANG_TIMEOUT;
 use rollcall_testkit::cluster::TestCluster;
@@ -174,17 +173,6 @@ impl CallgrindCluster {
         let settings = if node_count == 1 { &CLUSTER_SETTINGS[..1] } else { CLUSTER_SETTINGS };
         let customize = |spec: &mut NodeSpec| spec.program = Some(program.clone());
         CallgrindCluster { cluster: TestCluster::start_customized(node_count, settings, customize).await, dir }
-    }
-
-    /// Waits until all nodes use the protocol of this version.
-    pub async fn wait_for_highest_level(&self) {
-        for node in &self.cluster.nodes {
-            until("the feature level is the highest", HANG_TIMEOUT, || async {
-                let level = node.api().get("cluster").await?["level"].take();
-                (level == MAX_SUPPORTED_LEVEL).then_some(()).ok_or(level.to_string())
-            })
-            .await;
-        }
     }
 
     pub fn mqtt_addresses(&self) -> Vec<SocketAddr> {

@@ -24,7 +24,7 @@ const MAX_ALLOCATIONS: f64 = 244.0;
 /// Returns the cost of one commit, summed over the nodes.
 pub async fn measure(profile: Option<PathBuf>) -> CostCounts {
     let cluster = CallgrindCluster::start(NODE_COUNT).await;
-    tokio::join!(cluster.wait_for_highest_level(), sleep(STARTUP_PHASE_DURATION));
+    sleep(STARTUP_PHASE_DURATION).await;
     let mut publishers = Vec::new();
     for (number, address) in cluster.mqtt_addresses().into_iter().enumerate() {
         publishers.push(RawClient::connect(address, &ClientOptions::v311(format!("publisher-{number}"))).await);

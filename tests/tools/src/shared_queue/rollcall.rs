@@ -43,7 +43,6 @@ pub async fn start_group(settings: &[&str]) -> BenchQueue {
 /// Declares the group [`GROUP_NAME`].
 pub async fn declare_group(api: &ApiClient, declaration: &Value) {
     let path = format!("/api/v1/shared-groups/{GROUP_NAME}");
-    // A new cluster refuses this until it has raised its feature level.
     until("the group is declared", HANG_TIMEOUT, || async {
         let response = api.request(Method::PUT, &path, Some(declaration)).await?;
         anyhow::ensure!(response.status().is_success(), "{}", response.text().await?);

@@ -30,16 +30,14 @@ const MAX_REPLAY_POSITION_WRITE_ATTEMPTS: u32 = 5;
     post, path = "/api/v1/sinks/{name}/pause", tag = "events", params(("name" = String, Path, description = "The name of the sink")),
     responses(
         (status = 204, description = "The sink is paused"),
-        (status = 409, description = "The entry was changed concurrently, or a node must be upgraded first"),
+        (status = 409, description = "The entry was changed concurrently"),
         BadRequest, NotFound, ClusterUnavailable,
     )
 )]
 pub async fn pause_sink(
     State(cluster): State<Deferred<Cluster>>,
-    State(sinks): State<Deferred<Arc<SinkManager>>>,
     ApiPath(name): ApiPath<String>,
 ) -> Result<StatusCode, Problem> {
-    sinks.get()?.require_bridge_support().await?;
     update_sink_entry(cluster.get()?, &name, |entry| entry.paused = true).await
 }
 

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use rollcall_access::{AccessDirectory, CONNECTED_USERS_SECTION, USERS_SECTION};
 use rollcall_api::users::MqttUserView;
 use rollcall_cluster::Cluster;
-use rollcall_state::roster::level::FIRST_LOGINS;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -18,8 +17,8 @@ use crate::extract::ApiQuery;
 use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
 use crate::registry::access_state::AccessState;
-use crate::registry::{MAX_ENTRIES_SCANNED_PER_SEARCH, filter_page, list_entries, require_cluster_feature_level};
-use crate::responses::{BadRequest, ClusterUnavailable, UpgradeRequired};
+use crate::registry::{MAX_ENTRIES_SCANNED_PER_SEARCH, filter_page, list_entries};
+use crate::responses::{BadRequest, ClusterUnavailable};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -46,7 +45,7 @@ pub(crate) struct ListUsersQuery {
     get, operation_id = "users", path = "/api/v1/users", tag = "access", params(ListUsersQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<MqttUserView>),
-        BadRequest, UpgradeRequired, ClusterUnavailable,
+        BadRequest, ClusterUnavailable,
     )
 )]
 pub(crate) async fn list_users(
@@ -60,8 +59,6 @@ pub(crate) async fn list_users(
         return list_entries(&cluster, USERS_SECTION, &query, decode_user_view);
     }
     let cluster = cluster.get()?;
-    // An older node records no logins, so its users would be listed although they are online.
-    require_cluster_feature_level(cluster, FIRST_LOGINS).await?;
     cluster.registry().confirm_is_current().await?;
     never_connected_page(cluster, access.directory()?, &query).map(Json)
 }

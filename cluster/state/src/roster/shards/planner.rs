@@ -5,7 +5,6 @@ use rollcall_schema::roster::{NodeRecord, RecordShardBalance, ShardPlacement};
 
 use super::{AUTOMATIC_SHARD_COUNT, ShardTable};
 use crate::roster::capacity::{DiskCapacity, ReplicaFit};
-use crate::roster::level::SHARD_SPLITS;
 use crate::roster::nodes::NodeTable;
 use crate::roster::plan::plan_placements_in_zones;
 
@@ -14,7 +13,6 @@ use crate::roster::plan::plan_placements_in_zones;
 pub struct ShardPlanner<'a> {
     pub(in crate::roster) shards: &'a ShardTable,
     pub(in crate::roster) nodes: &'a NodeTable,
-    pub(in crate::roster) level: u32,
 }
 
 impl ShardPlanner<'_> {
@@ -56,7 +54,7 @@ impl ShardPlanner<'_> {
             default_count: if is_automatic_by_default { AUTOMATIC_SHARD_COUNT } else { self.shards.count() },
             balanced_nodes: if is_newly_balanced { nodes } else { 0 },
         };
-        (self.level >= SHARD_SPLITS && (is_newly_balanced || self.shards.requested_count.is_none())).then_some(record)
+        (is_newly_balanced || self.shards.requested_count.is_none()).then_some(record)
     }
 
     /// Returns the number of shards that the cluster should have.

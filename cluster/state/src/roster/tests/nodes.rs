@@ -318,7 +318,6 @@ fn recovery_with_a_generation_numbers_new_connections_above_all_earlier_ones() {
     harness.roster.write_to(&mut bytes).unwrap();
     harness.roster = Roster::read_from(&mut &bytes[..]).unwrap();
     assert_eq!(harness.roster.recovery().map(|recovery| recovery.last_event_seq), Some(harness.roster.seq().0));
-    assert_eq!(harness.roster.min_member_level(), crate::roster::level::RECOVERY_GENERATIONS);
     connect_clients(&mut harness, B, 2);
     let epochs: Vec<u64> = harness.roster.sessions().iter().map(|session| session.epoch.0).collect();
     assert_eq!(epochs, [crate::generation::base_number(2) + 1; 2]);

@@ -1,11 +1,10 @@
 //! Tests of the wait before an upgrade is finalized.
 
-use rollcall_schema::roster::{ClusterRecovered, RecoveredNode};
-
 use super::*;
-use crate::roster::level::{BODY_FILES, MAX_AUTOMATIC_LEVEL as OLD, MAX_SUPPORTED_LEVEL as NEW, REGISTRY};
+use crate::roster::level::{MIN_LEVEL as OLD, raise_commands};
 use crate::roster::upgrade::finalize_command;
 
+const NEW: u32 = OLD + 1;
 const WAIT_MS: u64 = 60_000;
 
 fn report(harness: &mut RosterHarness, node: NodeId, finalize_after_ms: Option<u64>) {
@@ -74,30 +73,23 @@ fn longest_wait_of_any_node_applies() {
 }
 
 #[test]
-fn new_cluster_does_not_wait_at_any_step() {
-    let mut harness = RosterHarness::new();
-    for level in INITIAL_LEVEL + 1..=NEW {
-        assert_eq!(harness.roster.upgrade().permitted_level(NEW, LogTime(0)), NEW);
-        assert_eq!(harness.roster.upgrade().report_command(A, NEW, None, LogTime(0)), None);
-        harness.run(A, roster_command::Kind::RaiseLevel(RaiseLevel { level }));
-        if level == REGISTRY {
-            harness.run(A, roster_command::Kind::SetRegistryEntry(finalize_command(NEW)));
+fn finalized_level_needs_no_wait_and_the_next_one_does() {
+    let mut harness = RosterHarness::at_level(OLD);
+    harness.run(A, roster_command::Kind::SetRegistryEntry(finalize_command(NEW)));
+    assert_eq!(harness.roster.upgrade().permitted_level(NEW, LogTime(0)), NEW);
+    assert_eq!(harness.roster.upgrade().report_command(A, NEW, None, LogTime(0)), None);
+    assert_eq!(harness.roster.upgrade().permitted_level(NEW + 1, LogTime(0)), NEW);
+}
+
+#[test]
+fn nodes_that_raise_the_level_at_once_reach_it_exactly() {
+    for from in INITIAL_LEVEL..OLD {
+        let mut harness = RosterHarness::at_level(from);
+        for node in [A, B] {
+            for command in raise_commands(from, OLD) {
+                harness.run(node, command);
+            }
+            assert_eq!(harness.roster.level(), OLD);
         }
     }
-    assert_eq!(harness.roster.upgrade().pending(NEW), None);
-    assert_eq!(harness.roster.upgrade().permitted_level(NEW + 1, LogTime(0)), NEW, "the next upgrade waits");
-}
-
-#[test]
-fn recovery_finalizes_the_upgrade() {
-    let mut harness = RosterHarness::at_level(OLD);
-    let survivors = vec![RecoveredNode { id: 9, name: "node-1".into(), rpc_address: "a:1".into() }];
-    let recovered = ClusterRecovered { node: 9, survivors, ..ClusterRecovered::default() };
-    harness.apply(&batch(NodeId(9), Epoch(0), 1, [roster_command::Kind::Recovered(recovered)]));
-    assert_eq!(harness.roster.upgrade().permitted_level(NEW, LogTime(0)), BODY_FILES);
-}
-
-#[test]
-fn older_cluster_rises_only_to_the_last_automatic_level() {
-    assert_eq!(RosterHarness::at_level(5).roster.upgrade().permitted_level(NEW, LogTime(u64::MAX)), OLD);
 }

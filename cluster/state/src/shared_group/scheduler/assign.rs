@@ -226,7 +226,7 @@ impl SharedGroupScheduler {
     }
 
     fn send<S: QueueSource>(&mut self, id: MemberId, item: QueueItem<S::Message>, round: &mut Round<'_, S>) {
-        let was_free = self.hold(id, &item, round.now_ms);
+        let was_free = self.hold(id, &item);
         if was_free {
             let remaining = if self.turn.0 == id && self.turn.1 > 0 { self.turn.1 } else { round.turn_length };
             self.turn = (id, remaining.saturating_sub(1));

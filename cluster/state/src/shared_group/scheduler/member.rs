@@ -40,8 +40,6 @@ pub(super) struct Member {
     /// Whether it has subscribed with QoS 2.
     pub is_exactly_once: bool,
     pub max_packet_bytes: Option<usize>,
-    /// Whether its connection reports timeouts and failures. Those on nodes of older versions do not.
-    pub reports_failures: bool,
     /// The number of lanes that it holds.
     pub lane_count: usize,
     /// It has acknowledged nothing for a whole timeout. Until it does, it gets one message at a time, as the last choice.
@@ -52,8 +50,6 @@ pub(super) struct Member {
     pub is_paused: bool,
     /// When the stream to its node broke.
     pub detached_at_ms: Option<u64>,
-    /// When it last settled a message, or got one while it had none.
-    pub progress_at_ms: u64,
     /// When it was last charged for a revoked message, or settled one.
     pub stuck_since_ms: u64,
     /// The [`MessageRequirements::permission`] of the messages that it was not allowed to receive.
@@ -123,20 +119,16 @@ impl Member {
         self.held.iter()
     }
 
-    pub fn hold(&mut self, message: HeldMessage, now_ms: u64) {
-        if self.held.is_empty() {
-            self.progress_at_ms = now_ms;
-        }
+    pub fn hold(&mut self, message: HeldMessage) {
         self.bytes += message.bytes;
         self.held_retry_count += usize::from(message.is_retry);
         self.held.push_back(message);
     }
 
     /// Removes a held message and returns it.
-    pub fn release(&mut self, position: u64, now_ms: u64) -> Option<HeldMessage> {
+    pub fn release(&mut self, position: u64) -> Option<HeldMessage> {
         let index = self.held.iter().position(|message| message.position == position)?;
         let message = self.held.remove(index)?;
-        self.progress_at_ms = now_ms;
         self.bytes -= message.bytes;
         self.held_retry_count -= usize::from(message.is_retry);
         Some(message)
@@ -150,12 +142,11 @@ impl Member {
         self.revoked.push_back(RevokedMessage { message, is_finished: false });
     }
 
-    /// Removes a revoked message that the member has settled after all. That is progress, so its timers restart.
+    /// Removes a revoked message that the member has settled after all. That is progress, so its timer restarts.
     pub fn release_revoked(&mut self, position: u64, now_ms: u64) {
         let index = self.revoked.iter().position(|revoked| revoked.message.position == position);
         if let Some(revoked) = index.and_then(|index| self.revoked.remove(index)) {
             self.bytes -= revoked.message.bytes;
-            self.progress_at_ms = now_ms;
             self.stuck_since_ms = now_ms;
         }
     }

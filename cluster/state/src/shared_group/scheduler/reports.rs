@@ -63,10 +63,6 @@ impl SharedGroupScheduler {
             }
         }
         if report.left {
-            let older_member = self.members.get(&id).filter(|member| !member.reports_failures);
-            if let Some(oldest) = older_member.and_then(|member| member.held().next().copied()) {
-                self.time_out(id, oldest.position, true, now_ms);
-            }
             self.remove_member(id, now_ms);
         }
     }
@@ -100,13 +96,12 @@ impl SharedGroupScheduler {
         member.session = Some(joined.session).filter(|session| *session != 0);
         member.is_exactly_once = joined.exactly_once;
         member.max_packet_bytes = Some(joined.max_packet_bytes as usize).filter(|bytes| *bytes != 0);
-        member.reports_failures = joined.reports_failures;
         member.detached_at_ms = None;
         member.clear_revoked();
         let assigned: Vec<u64> = member.held().map(|message| message.position).collect();
         let arrived: HashSet<u64> = joined.held.iter().copied().collect();
         for position in assigned.iter().filter(|position| !arrived.contains(position)) {
-            if let Some(message) = self.release(id, *position, now_ms) {
+            if let Some(message) = self.release(id, *position) {
                 self.requeue(message, now_ms);
             }
         }
@@ -126,7 +121,7 @@ impl SharedGroupScheduler {
             && self.lanes.get(item.key).is_none_or(|lane| lane.holder == Some(id) && lane.first_waiting().is_none())
             && self.known_ahead.insert(position)
         {
-            self.hold(id, item, now_ms);
+            self.hold(id, item);
         } else if let Some(member) = self.members.get_mut(&id) {
             let (key, bytes) = item.as_ref().map_or((0, 0), |item| (item.key, item.bytes));
             member.add_revoked(HeldMessage { position, key, bytes, is_retry: false }, now_ms);
@@ -138,7 +133,7 @@ impl SharedGroupScheduler {
 
     /// Frees a message's place in a member's window. Returns the message unless it had been revoked.
     fn settle(&mut self, id: MemberId, position: u64, now_ms: u64) -> Option<HeldMessage> {
-        let message = self.release(id, position, now_ms);
+        let message = self.release(id, position);
         if message.is_none() {
             self.members.get_mut(&id)?.release_revoked(position, now_ms);
             // This member can get the message again.

@@ -54,10 +54,7 @@ impl SharedGroupScheduler {
             match member.detached_at_ms {
                 Some(detached_at_ms) if now_ms >= detached_at_ms + detach_timeout_ms => self.remove_member(id, now_ms),
                 Some(_) => {}
-                None => {
-                    self.time_out_older_member(id, now_ms);
-                    self.charge_stuck_message(id, now_ms);
-                }
+                None => self.charge_stuck_message(id, now_ms),
             }
         }
         while let Some(key) = self.lanes.next_due(now_ms) {
@@ -68,20 +65,6 @@ impl SharedGroupScheduler {
             self.lanes.recheck_parked();
             let parked_count = self.lanes.parked_count() as u64;
             self.recheck_at_ms = now_ms + RECHECK_INTERVAL_MS + parked_count * RECHECK_INTERVAL_PER_LANE_MS;
-        }
-    }
-
-    /// Applies `ack_timeout` to a member on a node of an older version, whose connection does not measure it.
-    fn time_out_older_member(&mut self, id: MemberId, now_ms: u64) {
-        let timeout_ms = self.ack_timeout_ms();
-        let Some(member) = self.members.get_mut(&id).filter(|member| !member.reports_failures) else { return };
-        if now_ms < member.progress_at_ms + timeout_ms {
-            return;
-        }
-        let held: Vec<u64> = member.held().map(|message| message.position).collect();
-        member.is_unresponsive |= !held.is_empty();
-        for (index, position) in held.into_iter().enumerate() {
-            self.time_out(id, position, index == 0, now_ms);
         }
     }
 
@@ -114,7 +97,7 @@ impl SharedGroupScheduler {
 
     /// Takes a message back from a member whose client may have it, and makes it wait in its lane.
     pub(super) fn revoke(&mut self, id: MemberId, position: u64, now_ms: u64) -> Option<HeldMessage> {
-        let message = self.release(id, position, now_ms)?;
+        let message = self.release(id, position)?;
         let member = self.members.get_mut(&id)?;
         member.add_revoked(message, now_ms);
         let session = member.session;

@@ -166,20 +166,3 @@ fn delayed_key_continues_when_its_message_is_purged() {
     harness.join(2, 10);
     assert_eq!(harness.assign(), [(2, 2)]);
 }
-
-#[test]
-fn member_of_an_older_version_is_timed_by_the_scheduler() {
-    let mut harness = SchedulerHarness::new(&[1, 2, 3]);
-    harness.join(1, 10);
-    harness.member_mut(1).reports_failures = false;
-    harness.assign();
-    harness.join(2, 10);
-    harness.advance(ACK_TIMEOUT_MS - 1);
-    harness.acknowledge(1, &[1]);
-    harness.advance(ACK_TIMEOUT_MS - 1);
-    assert_eq!(harness.assign(), []);
-    harness.advance(1);
-    assert_eq!(harness.assign(), [(2, 3)]);
-    harness.advance(BACKOFF_MS);
-    assert_eq!(harness.assign(), [(2, 2)]);
-}
