@@ -12,7 +12,16 @@ env:
   FOLDER: target/dist
 
 jobs:
+  suites:
+    permissions:
+      contents: read
+    uses: ./.github/workflows/suite.yml
+    with:
+      name: ci
+      arguments: ci --all
+
   release:
+    needs: suites
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:

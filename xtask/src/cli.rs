@@ -20,7 +20,7 @@ pub struct XtaskOptions {
     /// Suites, steps (SUITE/STEP) or `ci`
     #[arg(required = true)]
     pub selectors: Vec<String>,
-    /// With `ci`: run every step, whatever has changed. Also simulate more seeds
+    /// With `ci`: run every step, whatever has changed
     #[arg(long)]
     pub all: bool,
     /// With `ci`: look for changes since this commit, instead of the upstream branch

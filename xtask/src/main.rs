@@ -18,7 +18,6 @@ mod suites;
 mod tiers;
 mod workspace;
 
-use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use crate::cli::XtaskOptions;
@@ -45,7 +44,7 @@ fn run() -> Result<(), Error> {
     let workspace = Workspace::locate()?;
     let is_ci = options.selectors.iter().any(|selector| selector == suites::CI_SELECTOR);
     let scope = if options.all || !is_ci {
-        CiScope::Everything { reason: "as requested".to_owned(), except: BTreeSet::new() }
+        CiScope::Everything
     } else {
         TierTable::load()?.scope(&workspace.root, options.base.as_deref())
     };

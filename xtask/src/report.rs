@@ -149,10 +149,8 @@ fn print_log_excerpt(workspace: &Workspace, job: &str) {
 /// Prints how a CI run has chosen its steps. It goes to standard error, so that the output of `--list` has only steps.
 pub fn print_scope(scope: &CiScope) {
     match scope {
-        CiScope::Everything { reason, .. } => eprintln!("\nSelected every suite: {reason}."),
-        CiScope::Changes { base, file_count, .. } => {
-            eprintln!("\nSelected by .ci/tiers.toml. Files changed since {base}: {file_count}.");
-        }
+        CiScope::Everything => eprintln!("\nSelected every suite."),
+        CiScope::Selected { reason, .. } => eprintln!("\nSelected by .ci/tiers.toml: {reason}."),
     }
 }
 

@@ -74,8 +74,8 @@ impl SelectedStep {
 
     fn is_in_scope(&self, scope: &CiScope) -> bool {
         match scope {
-            CiScope::Everything { except, .. } => !except.contains(&self.name),
-            CiScope::Changes { selectors, .. } => selectors.iter().any(|selector| self.matches(selector)),
+            CiScope::Everything => true,
+            CiScope::Selected { selectors, .. } => selectors.iter().any(|selector| self.matches(selector)),
         }
     }
 }
@@ -137,7 +137,7 @@ mod tests {
 
     fn selected_names(line: &str) -> Result<Vec<String>, UsageError> {
         let options = XtaskOptions::parse_from(["xtask"].into_iter().chain(line.split_whitespace()));
-        let scope = CiScope::Everything { reason: String::new(), except: BTreeSet::new() };
+        let scope = CiScope::Everything;
         Ok(select(&options, &scope)?.steps.into_iter().map(|step| step.name).collect())
     }
 
@@ -153,18 +153,11 @@ mod tests {
     #[test]
     fn steps_outside_the_scope_are_skipped_unless_they_are_named() {
         let options = XtaskOptions::parse_from(["xtask", "ci", "docs"]);
-        let scope = CiScope::Changes { base: String::new(), file_count: 1, selectors: ["chaos/run".to_owned()].into() };
+        let scope = CiScope::Selected { reason: String::new(), selectors: ["chaos/run".to_owned()].into() };
         let selection = select(&options, &scope).unwrap();
         assert_eq!(Vec::from_iter(selection.steps.iter().map(|step| &step.name)), ["docs/book", "chaos/run"]);
         let ci_steps = all_steps(SuiteForm::Short).into_iter().filter(|step| !step.is_outside_ci);
         assert_eq!(selection.skipped.len() + 2, ci_steps.count());
-    }
-
-    #[test]
-    fn run_of_all_suites_skips_only_its_exceptions() {
-        let options = XtaskOptions::parse_from(["xtask", "ci"]);
-        let scope = CiScope::Everything { reason: String::new(), except: ["helm/chart".to_owned()].into() };
-        assert_eq!(select(&options, &scope).unwrap().skipped, ["helm/chart"]);
     }
 
     #[test]

@@ -12,16 +12,16 @@ const TABLE: &str = include_str!("../../.ci/tiers.toml");
 #[derive(Debug)]
 pub struct TierTable {
     always: Vec<String>,
-    /// The steps that a run of all suites leaves out.
-    slow: BTreeSet<String>,
+    /// What a changed file adds that is below none of the paths.
+    unlisted: Vec<String>,
     by_path_prefix: BTreeMap<String, Vec<String>>,
 }
 
 /// Which steps a CI run includes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum CiScope {
-    Everything { reason: String, except: BTreeSet<String> },
-    Changes { base: String, file_count: usize, selectors: BTreeSet<String> },
+    Everything,
+    Selected { reason: String, selectors: BTreeSet<String> },
 }
 
 impl TierTable {
@@ -30,7 +30,7 @@ impl TierTable {
         let field = |name: &str| table.get(name).cloned().unwrap_or(toml::Value::Boolean(false));
         Ok(Self {
             always: field("always").try_into().map_err(Error::TierTable)?,
-            slow: field("slow").try_into().map_err(Error::TierTable)?,
+            unlisted: field("unlisted").try_into().map_err(Error::TierTable)?,
             by_path_prefix: field("paths").try_into().map_err(Error::TierTable)?,
         })
     }
@@ -38,30 +38,24 @@ impl TierTable {
     /// Returns the scope for the changes in `root` since `base`, or else since the branch left its upstream.
     pub fn scope(&self, root: &Path, base: Option<&str>) -> CiScope {
         let base = base.unwrap_or("@{upstream}");
-        match changed_files(root, base) {
-            Ok((commit, files)) => self.scope_of_files(commit, &files),
-            Err(_) => self.all_suites(format!("the base commit {base} is not known")),
-        }
+        let (reason, files) = match changed_files(root, base) {
+            Ok((commit, files)) => (format!("{} files have changed since {commit}", files.len()), files),
+            Err(_) => (format!("the base commit {base} is not known"), BTreeSet::new()),
+        };
+        CiScope::Selected { reason, selectors: self.selectors_for(files.iter().map(String::as_str)) }
     }
 
-    fn all_suites(&self, reason: String) -> CiScope {
-        CiScope::Everything { reason, except: self.slow.clone() }
-    }
-
-    fn scope_of_files(&self, base: String, files: &BTreeSet<String>) -> CiScope {
-        // A fresh clone equals its upstream, so the change that is to be tested lies before that.
-        if files.is_empty() {
-            return self.all_suites(format!("nothing differs from {base}, so the base commit is not known"));
-        }
+    /// Returns the union of what every change needs and what each of the files needs, so a larger change never runs less.
+    fn selectors_for<'a>(&self, files: impl IntoIterator<Item = &'a str>) -> BTreeSet<String> {
         let mut selectors: BTreeSet<_> = self.always.iter().cloned().collect();
         for file in files {
             let rows: Vec<_> = self.by_path_prefix.iter().filter(|(prefix, _)| file.starts_with(*prefix)).collect();
             if rows.is_empty() {
-                return self.all_suites(format!("{file} is not in .ci/tiers.toml"));
+                selectors.extend(self.unlisted.iter().cloned());
             }
             selectors.extend(rows.into_iter().flat_map(|(_, covering)| covering).cloned());
         }
-        CiScope::Changes { base, file_count: files.len(), selectors }
+        selectors
     }
 }
 
@@ -84,17 +78,13 @@ mod tests {
     use crate::step::SuiteForm;
     use crate::suites;
 
-    fn selectors_for(files: &[&str]) -> Option<BTreeSet<String>> {
-        let files = files.iter().map(|file| (*file).to_owned()).collect();
-        match TierTable::load().unwrap().scope_of_files("base".into(), &files) {
-            CiScope::Everything { .. } => None,
-            CiScope::Changes { selectors, .. } => Some(selectors),
-        }
+    fn selectors_for(files: &[&str]) -> BTreeSet<String> {
+        TierTable::load().unwrap().selectors_for(files.iter().copied())
     }
 
     #[test]
     fn file_selects_the_suites_of_every_matching_row() {
-        let selectors = selectors_for(&["cluster/src/recovery/restore.rs"]).unwrap();
+        let selectors = selectors_for(&["cluster/src/recovery/restore.rs"]);
         for expected in [
             "lint/clippy",
             "test",
@@ -111,18 +101,16 @@ mod tests {
     }
 
     #[test]
-    fn unknown_file_selects_everything() {
-        assert!(selectors_for(&["README.md"]).is_some());
-        for file in [
-            "new/file.rs",
-            "broker/new/src/lib.rs",
-            "Cargo.toml",
-            "Cargo.lock",
-            ".ci/tiers.toml",
-            "tests/testkit/src/lib.rs",
-        ] {
-            assert_eq!(selectors_for(&["README.md", file]), None, "{file}");
+    fn larger_change_selects_the_union_of_what_its_files_select() {
+        let files = ["broker/page/src/main.ts", "Cargo.lock", "new/file.rs", "helm/generate", "README.md"];
+        for first in files {
+            for second in files {
+                let union = &selectors_for(&[first]) | &selectors_for(&[second]);
+                assert_eq!(selectors_for(&[first, second]), union, "{first} and {second}");
+            }
         }
+        let selectors = selectors_for(&["broker/page/src/main.ts", "Cargo.lock"]);
+        assert!(selectors.contains("browser") && selectors.contains("forwarding"), "{selectors:?}");
     }
 
     #[test]
@@ -132,13 +120,11 @@ mod tests {
         for prefix in table.by_path_prefix.keys() {
             assert!(root.join(prefix).exists(), "{prefix}");
         }
-        let selectors: Vec<_> = table.always.iter().chain(table.by_path_prefix.values().flatten()).collect();
+        let selectors: Vec<_> =
+            table.always.iter().chain(&table.unlisted).chain(table.by_path_prefix.values().flatten()).collect();
         let steps = suites::all_steps(SuiteForm::Short);
         for selector in &selectors {
             assert!(steps.iter().any(|step| step.matches(selector)), "{selector}");
-        }
-        for name in &table.slow {
-            assert!(steps.iter().any(|step| step.name == *name), "{name}");
         }
         for step in steps.iter().filter(|step| !step.is_outside_ci) {
             assert!(selectors.iter().any(|selector| step.matches(selector)), "{}", step.name);
@@ -155,23 +141,24 @@ mod tests {
             JobLog::terminal().capture(git.args(line.split(' '))).unwrap();
         };
         let table = TierTable::load().unwrap();
-        let runs_everything = |base| matches!(table.scope(root, base), CiScope::Everything { .. });
+        let runs_docs =
+            |base| matches!(table.scope(root, base), CiScope::Selected { selectors, .. } if selectors.contains("docs"));
         git("init --quiet --initial-branch=main");
         fs::write(root.join("README.md"), "text").unwrap();
         git("add .");
         git("commit --quiet --message=base");
         git("checkout --quiet --track -b change");
-        assert!(runs_everything(None), "nothing has changed");
+        assert!(!runs_docs(None), "nothing has changed");
 
         git("mv README.md CHANGELOG.md");
         git("commit --quiet --message=rename");
         fs::write(root.join("SECURITY.md"), "untracked").unwrap();
         let (_, files) = changed_files(root, "main").unwrap();
         assert_eq!(Vec::from_iter(files), ["CHANGELOG.md", "README.md", "SECURITY.md"]);
-        assert!(!runs_everything(None));
-        assert!(runs_everything(Some("0000000000000000000000000000000000000000")));
+        assert!(runs_docs(None));
+        assert!(!runs_docs(Some("0000000000000000000000000000000000000000")));
 
         git("branch --unset-upstream");
-        assert!(runs_everything(None), "there is no upstream");
+        assert!(!runs_docs(None), "there is no upstream");
     }
 }
