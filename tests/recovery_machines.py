@@ -31,7 +31,7 @@ rpc_advertise = "{name}.example.com:7400"
 tls.ca = "/etc/rollcall/ca.pem"
 tls.cert = "/etc/rollcall/node-{name}.example.com.pem"
 tls.key = "/etc/rollcall/node-{name}.example.com.key"
-tls.reload = "1s"
+tls.reload_interval = "1s"
 shards = {shards}
 
 [listeners.tcp]

@@ -15,7 +15,7 @@ use crate::cluster::ProcessCluster;
 use crate::options::ClusterArgs;
 
 /// Node settings that retain so many events that trimming the event log does not affect the measurement.
-const NODE_SETTINGS: [&str; 1] = ["events.retention=1000000"];
+const NODE_SETTINGS: [&str; 1] = ["events.max_stored=1000000"];
 
 #[derive(Debug, Args)]
 pub struct AccessArgs {

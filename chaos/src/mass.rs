@@ -26,7 +26,7 @@ use crate::run::format_percentiles;
 use crate::sockets;
 
 /// Node settings that keep the event log from being trimmed during the run.
-const NODE_SETTINGS: [&str; 1] = ["events.retention=100000000"];
+const NODE_SETTINGS: [&str; 1] = ["events.max_stored=100000000"];
 /// The file descriptors that a node needs in addition to its client sockets.
 const EXTRA_OPEN_FILES: u64 = 1_000;
 /// How long the probes run before the crash and after its last event.

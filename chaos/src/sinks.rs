@@ -25,11 +25,11 @@ use receiver::{FaultyReceiver, ReceiverMode};
 
 /// Makes the retries a hundred times faster than the defaults, and keeps the sink from giving up on an event.
 const NODE_SETTINGS: [&str; 5] = [
-    "sinks.retry=100ms,300ms,600ms,3s,6s",
+    "sinks.retry_delays=100ms,300ms,600ms,3s,6s",
     "sinks.timeout=1s",
-    "sinks.attempts=1000000",
-    "events.retention=10000000",
-    "cluster.snapshot_after=1GiB",
+    "sinks.max_attempts=1000000",
+    "events.max_stored=10000000",
+    "cluster.snapshot_threshold=1GiB",
 ];
 const CLIENT_COUNT: u64 = 48;
 /// The number of filters in each SUBSCRIBE that builds up the backlog. Each filter produces one event.

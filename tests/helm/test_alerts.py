@@ -239,7 +239,6 @@ class ExitDelay(unittest.TestCase):
             ({"config": {"node": {"exit_delay": "0s"}}}, ("0s", 6), True),
             ({"config": {"node": {"exit_delay": "1h"}}}, ("1h", 6), False),
             ({"extraEnv": [{"name": "ROLLCALL__NODE__EXIT_DELAY", "value": "1m"}]}, (None, 6), False),
-            ({"image": {"tag": "0.1.0"}}, (None, 6), False),
             ({"probes": {"liveness": {"failureThreshold": 2}}}, ("40s", 2), True),
         ]:
             manifests = release(**values)

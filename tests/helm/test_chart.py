@@ -37,8 +37,7 @@ REFUSED = [
     ({"config": {"cluster": {"voters": 2}}}, ["/config/cluster/voters", "1, 3, 5, 7"]),
     ({"config": {"cluster": {"replicas": 4}}}, ["/config/cluster/replicas", "1, 3, 5, 7"]),
     ({"replicas": 3}, ["'replicas' not allowed"]),
-    ({"config": {"sinks": {"at_once": 1, "max_concurrent_requests": 2}}}, ["sinks.at_once is the former name"]),
-    ({"config": {"node": {"reload": "1s", "reload_interval": "2s"}}}, ["node.reload is the former name"]),
+    ({"config": {"node": {"reload": "1s"}}}, ["/config/node", "'reload' not allowed"]),
     ({"config": {"cluster": {"lesae": "7s"}}}, ["/config/cluster", "'lesae' not allowed"]),
     ({"config": {"cluster": {"peers": ["a:1"]}}}, ["/config/cluster", "'peers' not allowed"]),
     ({"config": {"cluster": {"lease": 7}}}, ["/config/cluster/lease", "got number, want string"]),
@@ -211,7 +210,7 @@ class Rendered(unittest.TestCase):
         self.assertEqual(shown({"http": {"token": {**own, "metricsKey": "m"}}})[0], {"name": "own", "key": "m"})
         credentials, manifests = shown({"http": {"token": {"enabled": False}}})
         self.assertIsNone(credentials)
-        self.assertIn("http.open = true", manifests.toml())
+        self.assertIn("http.allow_unauthenticated = true", manifests.toml())
 
     def test_helm_lint_finds_nothing(self):
         for name, values in value_sets().items():
@@ -251,23 +250,15 @@ class Values(unittest.TestCase):
         for text in shown:
             self.assertNotEqual(canonical(render(yaml.safe_load(text)).all), canonical(render().all), text)
 
-    def test_former_key_name_overrides_the_default_of_the_chart(self):
-        expected = canonical(render({"config": {"node": {"reload_interval": "3s"}}}).all)
-        self.assertNotEqual(expected, canonical(render().all))
-        for node in [{"reload": "3s"}, {"reload": "3s", "reload_interval": "3s"}, {"reload": "10s", "reload_interval": "3s"}]:
-            self.assertEqual(canonical(render({"config": {"node": node}}).all), expected, node)
-        self.assertEqual(canonical(render({"config": {"node": {"reload": None, "reload_interval": "3s"}}}).all), expected)
-        self.assertNotIn("node.reload", render({"config": {"node": {"reload": None}}}).toml())
-
     def test_pods_are_restarted_only_where_a_key_needs_it(self):
         before = render()
         for values, restarts in [
             ({"config": {"session": {"receive_maximum": 7}}}, False),
             ({"config": {"limits": {"max_connections": 7}}}, False),
-            ({"listeners": {"tls": {"max_packet": "8KiB"}}}, False),
+            ({"listeners": {"tls": {"max_packet_size": "8KiB"}}}, False),
             ({"replicaCount": 5}, False),
             ({"config": {"inbox": {"max_messages": 7}}}, True),
-            ({"listeners": {"tls": {"tls": {"reload": "1m"}}}}, True),
+            ({"listeners": {"tls": {"tls": {"reload_interval": "1m"}}}}, True),
             ({"image": {"tag": "2"}}, True),
             ({"config": {"access": {"jwt": {"secret": "one"}}}}, True),
         ]:
@@ -333,14 +324,13 @@ class Values(unittest.TestCase):
     def test_messages_get_a_quarter_of_little_memory(self):
         for limit, memory in [("256Mi", "64MiB"), ("1Gi", None), ("500M", "119MiB"), (None, None)]:
             toml = render({"resources": {"limits": {"memory": limit} if limit else {}}}).toml()
-            self.assertEqual(re.findall('inbox.memory = "(.*)"', toml), [memory] if memory else [], limit)
-        own = {"resources": {"limits": {"memory": "256Mi"}}, "config": {"inbox": {"memory": "9MiB"}}}
-        self.assertIn('inbox.memory = "9MiB"', render(own).toml())
-        self.assertIn('inbox.memory = "9MiB"', render({**own, "config": {"inbox": {"max_memory": "9MiB"}}}).toml())
+            self.assertEqual(re.findall('inbox.max_memory = "(.*)"', toml), [memory] if memory else [], limit)
+        own = {"resources": {"limits": {"memory": "256Mi"}}, "config": {"inbox": {"max_memory": "9MiB"}}}
+        self.assertIn('inbox.max_memory = "9MiB"', render(own).toml())
 
     def test_events_name_the_pods_if_all_advertise_one_address(self):
         def names_nodes(values):
-            return {"name": "ROLLCALL__EVENTS__NODE", "value": "name"} in render(values).nodes()["spec"]["containers"][0]["env"]
+            return {"name": "ROLLCALL__EVENTS__NODE_FORMAT", "value": "name"} in render(values).nodes()["spec"]["containers"][0]["env"]
 
         shared = {"advertisedAddress": "mqtt.example.org:8883"}
         self.assertTrue(names_nodes(shared))

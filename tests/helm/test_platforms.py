@@ -79,10 +79,6 @@ class Tools(unittest.TestCase):
         given = [{"name": "RACK", "value": "overridden"}, *extra, *pod_fields]
         self.assertEqual(variables(render({"extraEnv": given}).nodes()), pod_fields + extra)
 
-    def test_a_variable_replaces_the_one_with_its_former_name(self):
-        manifests = render({"extraEnv": [{"name": "ROLLCALL__NODE__HOST_ID", "value": "a"}]})
-        self.assertNotIn("ROLLCALL__NODE__PLACE", canonical(manifests.nodes()))
-
     def test_a_variable_that_names_the_node_cannot_be_changed(self):
         with self.assertRaisesRegex(helm.HelmError, "the chart sets POD_NAME"):
             render({"extraEnv": [{"name": "POD_NAME", "value": "a"}]})

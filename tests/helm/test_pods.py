@@ -90,7 +90,7 @@ class Pods(ClusterTest):
 
         self.kubectl("patch", "secret", f"{RELEASE}-http", '--patch={"stringData": {"next": "a-new-token"}}')
         document = "--set-literal=apply.document=users: {no: {password: {env: PASSWORD}}}"
-        self.upgrade("--set=config.events.memory=1000,http.token.extraKeys.admin=next", document)
+        self.upgrade("--set=config.events.cache_size=1000,http.token.extraKeys.admin=next", document)
         self.wait_for_rollout()
         for token in [[], ["--token=a-new-token"]]:
             self.assertEqual(self.ctl(*token, "users", "list").split()[1:], ["no"])

@@ -309,7 +309,7 @@ class Recovery(ProcedureTest):
     def test_previous_version_is_installed_again(self):
         self.install_with_data()
         first = self.pod(0).manifest["spec"]["containers"][0]["image"]
-        self.upgrade("--set=image.tag=next,config.events.memory=1000")
+        self.upgrade("--set=image.tag=next,config.events.cache_size=1000")
         self.wait_for_rollout()
         ((commands, expected),) = PROCEDURES["Go back to the previous version"]
         self.run_block(f"REVISION=1\n{commands}", expected)

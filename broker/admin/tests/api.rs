@@ -67,7 +67,7 @@ async fn start_node() -> ReadyNode {
     let dir = tempfile::tempdir().unwrap();
     let data = format!("node.data_dir={}", dir.path().join("data").display());
     let binds = ["listeners.tcp.bind=127.0.0.1:0", "http.bind=127.0.0.1:0", "cluster.rpc_bind=127.0.0.1:0"];
-    let set = [&binds[..], &[&data, "http.max_followers=1"]].concat();
+    let set = [&binds[..], &[&data, "http.max_event_streams=1"]].concat();
     let config = default_config_with_overrides(&set);
     let joined = JoinedNode::join(&config, None).await.unwrap();
     let sinks = SinkManager::start(&config, &joined.node, SecretCipher::new(&config.node).unwrap(), None);

@@ -117,7 +117,7 @@ pub struct NodeConfigSettingList {
     pub next: Option<String>,
 }
 
-/// The keys whose values a node's reload found changed. A renamed key is listed under both its current and its former name.
+/// The keys whose values a node's reload found changed.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Changes)]
 pub struct NodeReload {

@@ -26,11 +26,6 @@ pub enum ConfigError {
     InvalidSectionName { section: String, name: String, origin: ValueOrigin },
     #[error("{key} = {value} ({origin}): allowed is {allowed}{}", format_suggestion(.nearest))]
     InvalidValue { key: String, value: String, origin: ValueOrigin, allowed: String, nearest: Option<String> },
-    /// One source assigns different values to a key's current and former name.
-    #[error(
-        "{former_key} ({former_origin}) is the former name of {key} ({origin}), but their values differ: set only {key}"
-    )]
-    FormerNameConflict { key: String, origin: ValueOrigin, former_key: String, former_origin: ValueOrigin },
     /// The value is valid by itself, but contradicts another key.
     #[error("{key} = {value} ({origin}): {rule}")]
     Conflict { key: String, value: String, origin: ValueOrigin, rule: String },

@@ -19,7 +19,7 @@ pub(crate) const NAME_PLACEHOLDER: &str = "NAME";
 ///     /// The `[sinks]` section.
 ///     pub struct SinksSection {
 ///         /// Maximum concurrent requests per sink.
-///         #[config(integer(1, 256), default = "16", change = Reload, formerly = "at_once")]
+///         #[config(integer(1, 256), default = "16", change = Reload)]
 ///         pub max_concurrent_requests: usize,
 ///         /// TLS for sinks.
 ///         #[config(section)]
@@ -33,7 +33,6 @@ pub(crate) const NAME_PLACEHOLDER: &str = "NAME";
 ///
 /// - `default`: the default as it is written after `--set KEY=`. Without it, the key is not set, or an empty list.
 /// - `change`: the [`ReloadBehavior`]. Without it, a change needs a restart.
-/// - `formerly`: the key's former name in the same section, which stays accepted.
 macro_rules! config_section {
     (
         $(#[$attribute:meta])*
@@ -67,12 +66,11 @@ macro_rules! register_field {
     };
     (
         $spec:ident, $field:ident, $type:ty, $doc:expr, $value_type:expr
-        $(, default = $default:literal)? $(, change = $behavior:ident)? $(, formerly = $former:literal)?
+        $(, default = $default:literal)? $(, change = $behavior:ident)?
     ) => {
         $spec.add_key(stringify!($field), $doc, $value_type)
             $(.set_default($default))?
             $(.set_reload_behavior($crate::key::ReloadBehavior::$behavior))?
-            $(.set_former_leaf($former))?
     };
 }
 
@@ -108,7 +106,6 @@ impl SectionSpec {
         let index = self.keys.len();
         self.keys.push(KeySpec {
             name: self.qualify(field.trim_start_matches("r#")),
-            former_leaf: None,
             value_type,
             default: "",
             description: doc.trim(),
@@ -145,8 +142,6 @@ impl SectionSpec {
 pub struct KeySpec {
     /// The full name. `NAME` stands for the name of a listener or a bridge.
     pub name: String,
-    /// The last part of the key's former name, if it was renamed. The section is the same.
-    pub former_leaf: Option<&'static str>,
     pub value_type: ValueType,
     /// The default, as it is written after `--set KEY=`.
     pub default: &'static str,
@@ -161,11 +156,6 @@ impl KeySpec {
         self.name.rsplit('.').next().unwrap_or_default()
     }
 
-    /// Returns the key's former full name in the section of `name`, which may name a specific listener or bridge.
-    pub(crate) fn former_name(&self, name: &str) -> Option<String> {
-        self.former_leaf.map(|leaf| replace_leaf(name, leaf))
-    }
-
     pub(crate) fn set_default(&mut self, default: &'static str) -> &mut Self {
         self.default = default;
         self
@@ -175,17 +165,6 @@ impl KeySpec {
         self.reload_behavior = behavior;
         self
     }
-
-    pub(crate) fn set_former_leaf(&mut self, leaf: &'static str) -> &mut Self {
-        self.former_leaf = Some(leaf);
-        self
-    }
-}
-
-/// Replaces the last part of a key's full name.
-pub(crate) fn replace_leaf(name: &str, leaf: &str) -> String {
-    let (section, _) = name.rsplit_once('.').unwrap_or_default();
-    format!("{section}.{leaf}")
 }
 
 /// When a changed value takes effect on a running node.

@@ -32,7 +32,7 @@ mod version;
 pub use error::{ConfigError, ConfigErrors};
 pub use keep_alive::KeepAliveGrace;
 pub use listing::SettingView;
-pub use reference::{markdown_reference, renamed_keys_reference};
+pub use reference::markdown_reference;
 pub use reload::ConfigChanges;
 pub use resolve::{EffectiveConfig, ResolvedSetting};
 pub use schema::json_schema;
@@ -46,7 +46,6 @@ pub use sections::{
     SharedStrategy, SinksSection, SystemTopicsSection, UnknownUsernameAction, UsernameSource, access, database,
 };
 pub use source::{ConfigSources, ValueOrigin, key_from_env_var};
-pub use table::key_name_with_alias;
 pub use units::{format_duration, format_size, parse_duration, parse_size};
 pub use validation::addresses_conflict;
 pub use value_type::is_valid_name;

@@ -25,27 +25,15 @@ pub struct SettingView {
     change: ReloadBehavior,
     /// The key's description.
     about: &'static str,
-    /// The key's current name, if `key` is its former name. The list has an entry with the same value for each.
+    /// Only sent by version 0.4.0, which lists a renamed key twice: the key's current name, if `key` is its former name.
     #[serde(skip_serializing_if = "Option::is_none")]
     replaced_by: Option<String>,
 }
 
 impl EffectiveConfig {
-    /// Lists all keys without secrets, with sections in the order of `docs/reference/configuration.md`. A renamed key
-    /// is followed by an entry for its former name, which existing API clients look for.
+    /// Lists all keys without secrets, with sections in the order of `docs/reference/configuration.md`.
     pub fn listing(&self) -> Vec<SettingView> {
-        let mut views = Vec::new();
-        for (name, setting) in self.settings_by_section() {
-            let view = SettingView::new(name, setting);
-            let former_view = setting.key.former_name(name).map(|former_name| SettingView {
-                key: former_name,
-                replaced_by: Some(name.clone()),
-                ..view.clone()
-            });
-            views.push(view);
-            views.extend(former_view);
-        }
-        views
+        self.settings_by_section().map(|(name, setting)| SettingView::new(name, setting)).collect()
     }
 
     /// Returns all settings with sections in the order of the reference, and sorted by name within each.
@@ -102,7 +90,7 @@ mod tests {
         assert!(!listing.to_string().contains("top-secret"), "{listing}");
         let entries = listing.as_array().unwrap();
         let listed = |key: &str| entries.iter().find(|entry| entry["key"] == key).unwrap();
-        assert_eq!(entries.iter().filter(|entry| entry["replaced_by"].is_null()).count(), effective.settings.len());
+        assert_eq!(entries.len(), effective.settings.len());
         assert_eq!(listed("http.token")["value"], "…");
         assert_eq!(listed("http.viewer_token")["value"], Value::Null);
         assert_eq!(listed("access.http.url")["value"], "https://…@auth.example.org/ask?…");

@@ -7,9 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::error::ConfigErrors;
 use super::key::ReloadBehavior;
 use super::resolve::EffectiveConfig;
-use super::table::key_name_with_alias;
 
-/// The keys whose values a reload found changed. A renamed key is listed under both its current and its former name.
+/// The keys whose values a reload found changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ConfigChanges {
@@ -50,14 +49,13 @@ impl EffectiveConfig {
 }
 
 impl ConfigChanges {
-    /// Adds both names of a changed key to the list for its `behavior`, which stays sorted.
+    /// Adds a changed key to the list for its `behavior`.
     fn record(&mut self, name: &str, behavior: ReloadBehavior) {
         let list = match behavior {
             ReloadBehavior::Reload => &mut self.applied,
             ReloadBehavior::Restart => &mut self.needs_restart,
             ReloadBehavior::Bootstrap => &mut self.only_seeds,
         };
-        list.extend(key_name_with_alias(name));
-        list.sort();
+        list.push(name.to_owned());
     }
 }

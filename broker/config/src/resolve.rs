@@ -1,7 +1,6 @@
 //! Resolves the assignments of all sources into the effective configuration, and records the origin of each value.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem::discriminant;
 
 use toml::{Table, Value};
 
@@ -16,7 +15,7 @@ use super::{listener_defaults, memory_defaults, validation};
 /// The listener that exists if none is configured.
 const DEFAULT_LISTENER: &str = "tcp";
 
-/// Settings by the current full name of their key, with the names of listeners and bridges in place of `NAME`.
+/// Settings by the full name of their key, with the names of listeners and bridges in place of `NAME`.
 pub(super) type SettingsByName = BTreeMap<String, ResolvedSetting>;
 
 /// The validated value of one key, and where it was set.
@@ -44,7 +43,7 @@ impl ResolvedSetting {
 #[derive(Clone, Debug)]
 pub struct EffectiveConfig {
     pub config: Config,
-    /// Every key's setting, by its current full name, such as `listeners.tcp.bind`.
+    /// Every key's setting, by its full name, such as `listeners.tcp.bind`.
     pub settings: BTreeMap<String, ResolvedSetting>,
 }
 
@@ -57,11 +56,6 @@ impl EffectiveConfig {
         let mut errors = Vec::new();
         let assignments = sources.read(&mut errors);
         let mut settings = default_settings(&assignments);
-        // Between sources, the usual precedence decides, whichever name each uses. Otherwise a script that overrides a
-        // key by its former name would fail once the file has the current one.
-        for same_source in assignments.chunk_by(|a, b| discriminant(&a.origin) == discriminant(&b.origin)) {
-            errors.extend(former_name_conflicts(same_source));
-        }
         for assignment in assignments {
             if let Err(error) = apply_assignment(&mut settings, assignment) {
                 errors.push(*error);
@@ -84,37 +78,10 @@ impl EffectiveConfig {
         Ok(Self { config, settings })
     }
 
-    /// Returns the setting of a key, by its current or former full name.
-    pub fn setting(&self, name: &str) -> Option<&ResolvedSetting> {
-        let (current_name, _) = find_key(name)?;
-        self.settings.get(&current_name)
-    }
-
     /// Returns whether no source sets any key.
     pub fn is_default(&self) -> bool {
         self.settings.values().all(|setting| setting.origin == ValueOrigin::Default)
     }
-}
-
-/// Returns an error for each key to which one source assigns different values under its current and its former name.
-fn former_name_conflicts(assignments: &[Assignment]) -> Vec<ConfigError> {
-    // If a name is assigned several times, its last value counts.
-    let by_name: BTreeMap<&str, &Assignment> =
-        assignments.iter().map(|assignment| (assignment.key.as_str(), assignment)).collect();
-    let conflict = |current: &Assignment| {
-        let (_, key) = find_key(&current.key)?;
-        let former = by_name.get(key.former_name(&current.key)?.as_str())?;
-        // Compare what the values mean, so that `60s` equals `1m`. Invalid values get their own error.
-        let normalize =
-            |raw| key.value_type.validate(raw).map(|value| value.map(|value| key.value_type.to_serde_value(&value)));
-        (normalize(&current.raw).ok()? != normalize(&former.raw).ok()?).then(|| ConfigError::FormerNameConflict {
-            key: current.key.clone(),
-            origin: current.origin.clone(),
-            former_key: former.key.clone(),
-            former_origin: former.origin.clone(),
-        })
-    };
-    by_name.values().filter_map(|assignment| conflict(assignment)).collect()
 }
 
 /// Returns whether `name` is allowed as the name of a listener or bridge.
@@ -162,7 +129,7 @@ fn default_settings(assignments: &[Assignment]) -> SettingsByName {
     settings
 }
 
-/// Validates an assignment, and stores it under its key's current name. Errors use the name as it was written.
+/// Validates an assignment, and stores it.
 fn apply_assignment(settings: &mut SettingsByName, assignment: Assignment) -> Result<(), Box<ConfigError>> {
     let Assignment { key: name, raw, origin } = assignment;
     if let Some((section, instance, _)) = split_named_key(&name)
@@ -174,12 +141,12 @@ fn apply_assignment(settings: &mut SettingsByName, assignment: Assignment) -> Re
             origin,
         }));
     }
-    let Some((current_name, key)) = find_key(&name) else {
+    let Some(key) = find_key(&name) else {
         return Err(Box::new(unknown_key_error(settings, name, origin)));
     };
     match key.value_type.validate(&raw) {
         Ok(value) => {
-            settings.insert(current_name, ResolvedSetting { key, value, origin });
+            settings.insert(name, ResolvedSetting { key, value, origin });
             Ok(())
         }
         Err(InvalidValue) => Err(Box::new(ConfigError::InvalidValue {

@@ -9,8 +9,7 @@ use super::value_type::{RawValue, ValueType};
 /// Returns the JSON Schema of a configuration file.
 ///
 /// `x-change` says when a changed value takes effect: after a `restart` or a `reload`, or never, because it is changed
-/// `over HTTP`. Secrets are `writeOnly`. The former name of a key is `deprecated`, and its `x-replaced-by` is the current
-/// name in the same section.
+/// `over HTTP`. Secrets are `writeOnly`.
 pub fn json_schema() -> Value {
     let mut root = empty_section("Configuration of Rollcall.");
     root["$schema"] = json!("http://json-schema.org/draft-07/schema#");
@@ -19,9 +18,6 @@ pub fn json_schema() -> Value {
         schema["description"] = json!(section.description);
         for key in &section.keys {
             schema["properties"][key.leaf()] = key_schema(key);
-            if let Some(former_leaf) = key.former_leaf {
-                schema["properties"][former_leaf] = former_name_schema(key);
-            }
         }
     }
     root
@@ -55,14 +51,6 @@ fn key_schema(key: &KeySpec) -> Value {
         schema["default"] = json!(default);
     }
     schema["x-change"] = json!(key.reload_behavior.as_str());
-    schema
-}
-
-fn former_name_schema(key: &KeySpec) -> Value {
-    let mut schema = key_schema(key);
-    schema["description"] = json!(format!("The former name of `{}`.", key.leaf()));
-    schema["deprecated"] = json!(true);
-    schema["x-replaced-by"] = json!(key.leaf());
     schema
 }
 

@@ -1,8 +1,8 @@
-//! The key table: all sections and keys that `sections` declares, and their lookup by current or former name.
+//! The key table: all sections and keys that `sections` declares, and their lookup by name.
 
 use std::sync::LazyLock;
 
-use super::key::{ConfigSection as _, KeySpec, NAME_PLACEHOLDER, SectionSpec, replace_leaf};
+use super::key::{ConfigSection as _, KeySpec, NAME_PLACEHOLDER, SectionSpec};
 use super::sections::Config;
 
 pub(crate) const LISTENERS_SECTION: &str = "listeners";
@@ -24,24 +24,13 @@ pub(crate) fn keys() -> impl Iterator<Item = &'static KeySpec> {
     sections().iter().flat_map(|section| &section.keys)
 }
 
-/// Looks up a key by its current or former full name, and returns it with its current full name.
-pub(crate) fn find_key(name: &str) -> Option<(String, &'static KeySpec)> {
+/// Looks up a key by its full name, such as `listeners.tcp.bind`.
+pub(crate) fn find_key(name: &str) -> Option<&'static KeySpec> {
     let pattern = match split_named_key(name) {
         Some((section, _, rest)) => format!("{section}.{NAME_PLACEHOLDER}.{rest}"),
         None => name.to_owned(),
     };
-    let (section_name, leaf) = pattern.rsplit_once('.')?;
-    let section = sections().iter().find(|section| section.name == section_name)?;
-    let key = section.keys.iter().find(|key| key.leaf() == leaf || key.former_leaf == Some(leaf))?;
-    Some((replace_leaf(name, key.leaf()), key))
-}
-
-/// Returns the current full name of the key `name`, followed by its former name if it was renamed.
-///
-/// `name` may be either of the two. The result is empty if there is no such key.
-pub fn key_name_with_alias(name: &str) -> Vec<String> {
-    let Some((current_name, key)) = find_key(name) else { return Vec::new() };
-    [current_name].into_iter().chain(key.former_name(name)).collect()
+    keys().find(|key| key.name == pattern)
 }
 
 /// Splits the key of a listener or bridge: `listeners.tcp.bind` becomes (`listeners`, `tcp`, `bind`).

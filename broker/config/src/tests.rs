@@ -1,8 +1,6 @@
 //! Tests of loading, validating and printing a whole configuration.
 
-mod former_names;
-
-use std::{fs, path::Path, time::Duration};
+use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use super::key::KeySpec;
 use super::value_type::{RawValue, ValueType};
@@ -127,6 +125,30 @@ fn set_wins_over_env_wins_over_file_wins_over_default() {
 }
 
 #[test]
+fn no_two_keys_or_sections_share_a_name() {
+    let keys = table::keys().map(|key| &key.name);
+    let mut names = BTreeSet::new();
+    for name in keys.chain(table::sections().iter().map(|section| &section.name)) {
+        assert!(names.insert(name), "{name}");
+    }
+}
+
+#[test]
+fn unknown_key_is_refused_in_every_source_without_its_value() {
+    let dir = tempfile::tempdir().unwrap();
+    let variable = ("ROLLCALL__ACCESS__SAS__SECOND_KEY".to_owned(), "s3cret".to_owned());
+    for sources in [
+        write_config_file(&dir, "access.sas.second_key = \"s3cret\""),
+        ConfigSources { env: [variable].into(), ..ConfigSources::default() },
+        ConfigSources { set: vec!["access.sas.second_key=s3cret".to_owned()], ..ConfigSources::default() },
+    ] {
+        let text = EffectiveConfig::load(&sources).unwrap_err().to_string();
+        assert!(text.starts_with("unknown key access.sas.second_key ("), "{text}");
+        assert!(text.ends_with("did you mean access.sas.secondary_key?") && !text.contains("s3cret"), "{text}");
+    }
+}
+
+#[test]
 fn unknown_key_error_suggests_nearest_key() {
     let text = load_error_text(&["cluster.lesae=7s"]);
     assert_eq!(text, "unknown key cluster.lesae (--set); did you mean cluster.lease?");
@@ -186,15 +208,15 @@ fn leases_out_of_order_are_refused() {
     assert_eq!(text, "cluster.lease = \"10s\" (--set): must be below cluster.node_timeout = \"10s\"");
     let text = load_error_text(&["cluster.route_lease=8s"]);
     assert!(text.contains("must be below cluster.lease = \"7s\""), "{text}");
-    let text = load_error_text(&["cluster.election=1s"]);
+    let text = load_error_text(&["cluster.election_timeout=1s"]);
     assert!(text.starts_with("cluster.route_lease = \"2s\" (default): must be at least 3 times"), "{text}");
-    let text = load_error_text(&["cluster.heartbeat=300ms"]);
-    assert!(text.contains("must be below cluster.election"), "{text}");
+    let text = load_error_text(&["cluster.heartbeat_interval=300ms"]);
+    assert!(text.contains("must be below cluster.election_timeout"), "{text}");
 }
 
 #[test]
 fn conflicting_values_are_rejected() {
-    let text = load_error_text(&["http.bind=0.0.0.0:1883", "http.open=true"]);
+    let text = load_error_text(&["http.bind=0.0.0.0:1883", "http.allow_unauthenticated=true"]);
     assert!(
         text.contains("listeners.tcp.bind = \"127.0.0.1:1883\" (default): is already taken by http.bind"),
         "{text}"
@@ -202,7 +224,7 @@ fn conflicting_values_are_rejected() {
     let packet = |set: &[&str]| load_with_set(set).unwrap().config.listeners["tcp"].max_packet_size;
     assert_eq!(packet(&[]), 2 << 20);
     assert_eq!(packet(&["inbox.max_bytes=1MiB"]), 256 << 10, "the default shrinks to fit a small inbox");
-    let text = load_error_text(&["listeners.tcp.max_packet=8MiB"]);
+    let text = load_error_text(&["listeners.tcp.max_packet_size=8MiB"]);
     assert!(text.contains("must not be above inbox.max_bytes"), "{text}");
     let text = load_error_text(&["listeners.tcp.keep_alive_min=60s", "listeners.tcp.keep_alive_max=30s"]);
     assert!(text.contains("must not be above listeners.tcp.keep_alive_max"), "{text}");
@@ -266,7 +288,7 @@ fn non_loopback_http_requires_token_or_opt_in() {
         text.contains("http.bind") && text.contains("set http.token, or http.allow_unauthenticated = true"),
         "{text}"
     );
-    for token in ["http.open=true", "http.token=a", "http.viewer_token=a", "http.metrics_token=a"] {
+    for token in ["http.allow_unauthenticated=true", "http.token=a", "http.viewer_token=a", "http.metrics_token=a"] {
         assert!(load_with_set(&[non_loopback, token]).is_ok(), "{token}");
     }
     let text = load_error_text(&["http.token=s3cret", "http.metrics_token=s3cret"]);
@@ -352,23 +374,20 @@ fn invalid_secret_is_redacted_in_error() {
 
 #[test]
 fn configuration_reference_is_up_to_date() {
-    let pages = [
-        ("reference/configuration.md", markdown_reference()),
-        ("reference/renamed-settings.md", renamed_keys_reference()),
-    ];
-    for (name, expected) in pages {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
-        if std::env::var_os("UPDATE").is_some() {
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(&path, &expected).unwrap();
-        }
-        let written = fs::read_to_string(&path).unwrap_or_default();
-        assert!(written == expected, "docs/{name} is stale: run UPDATE=1 cargo test -p rollcall-config");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
+    let expected = markdown_reference();
+    if std::env::var_os("UPDATE").is_some() {
+        fs::write(&path, &expected).unwrap();
     }
+    let written = fs::read_to_string(&path).unwrap_or_default();
+    assert!(
+        written == expected,
+        "docs/reference/configuration.md is stale: run UPDATE=1 cargo test -p rollcall-config"
+    );
 }
 
 #[test]
-fn common_keys_have_current_names() {
+fn common_keys_exist() {
     for (name, _) in reference::COMMON_KEYS {
         assert!(table::keys().any(|key| key.name == name), "there is no key {name}");
     }
@@ -382,5 +401,5 @@ fn memory_for_messages_follows_the_nodes_memory_unless_it_is_set() {
     };
     assert_eq!(message_memory_mib(&["node.max_memory=512MiB"]), 128);
     assert_eq!(message_memory_mib(&["node.max_memory=8GiB"]), 256);
-    assert_eq!(message_memory_mib(&["node.max_memory=512MiB", "inbox.memory=256MiB"]), 256);
+    assert_eq!(message_memory_mib(&["node.max_memory=512MiB", "inbox.max_memory=256MiB"]), 256);
 }

@@ -5627,7 +5627,7 @@ export interface components {
             detail: string;
             state: components["schemas"]["ChangeState"];
         };
-        /** @description The keys whose values a node's reload found changed. A renamed key is listed under both its current and its former name. */
+        /** @description The keys whose values a node's reload found changed. */
         Changes: {
             /** @description Why the node has refused its configuration, and changed nothing. */
             error?: string | null;
@@ -8229,7 +8229,7 @@ export interface components {
             key: string;
             /** @description Where the value comes from: `default`, a file with a line number, `env` and a variable, or `--set`. */
             origin: string;
-            /** @description The key's current name, if `key` is its former name. The list has an entry with the same value for each. */
+            /** @description Only sent by version 0.4.0, which lists a renamed key twice: the key's current name, if `key` is its former name. */
             replaced_by?: string | null;
             /** @description The effective value; null if the key is not set. Secrets are shown as `…`. */
             value: unknown;

@@ -79,7 +79,8 @@ fn add_alert_settings(spec: &mut NodeSpec, identity: &IssuedCertificate) {
         format!("tls.key={}", identity.key.display()),
     ];
     spec.settings.extend(tls.map(|setting| format!("listeners.tls.{setting}")));
-    let low_limits = ["events.refusal_burst=1", "events.refusal_rate=1", "sinks.attempts=1", "sinks.max_messages=1"];
+    let low_limits =
+        ["events.refusal_burst=1", "events.refusal_rate=1", "sinks.max_attempts=1", "sinks.max_messages=1"];
     spec.settings.extend(["node.exit_delay=1h", "presence.max_bytes=1MiB"].map(str::to_owned));
     spec.settings.extend(low_limits.map(str::to_owned));
 }

@@ -125,7 +125,8 @@ async fn go_auth_backend_authorizes_each_delivery_and_its_outage_loses_no_queued
     .await;
     let [user_url, superuser_url, acl_url] =
         ["url", "superuser_url", "acl_url"].map(|key| format!("access.http.{key}={}", server.url));
-    let settings = ["access.http.format=go-auth", "access.http.response=json", &user_url, &superuser_url, &acl_url];
+    let settings =
+        ["access.http.format=go-auth", "access.http.response_mode=json", &user_url, &superuser_url, &acl_url];
     let cluster = PROFILE.start_with(1, &settings).await;
     for options in [ClientOptions::v5("nobody"), user_options("eve").credentials("eve", "guess")] {
         assert_eq!(connack_reason(&cluster, 0, &options).await, ReasonCode::BadUserNameOrPassword);

@@ -202,7 +202,8 @@ async fn assert_delivered(cluster: &TestCluster, acknowledged: &[(usize, String)
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_under_load_restores_everything_acknowledged_before_it_into_other_shards() {
-    let mut cluster = PROFILE.start_with(3, &[EIGHT_SHARDS, "inbox.memory=1MiB", "inbox.max_messages=100000"]).await;
+    let mut cluster =
+        PROFILE.start_with(3, &[EIGHT_SHARDS, "inbox.max_memory=1MiB", "inbox.max_messages=100000"]).await;
     create_initial_state(&cluster).await;
     let client_with_will = RawClient::connect(cluster.nodes[1].mqtt(), connect_packet_with_will()).await;
     let load = PublishLoad::start(&cluster).await;

@@ -34,7 +34,7 @@ async fn create_registry_entries(cluster: &TestCluster, entries: &[(&str, Value)
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_gets_group_permissions_and_is_disconnected_when_disabled() {
-    let cluster = PROFILE.start_with(2, &["access.default=deny", "access.sessions_per_client=2"]).await;
+    let cluster = PROFILE.start_with(2, &["access.default=deny", "access.max_sessions_per_client=2"]).await;
     let template = "plant/${client.attributes.floor}/${client.authenticationName}/#";
     create_registry_entries(
         &cluster,
@@ -217,7 +217,7 @@ async fn webhook_gets_every_azure_disconnection_reason() {
         "inbox.max_messages=10",
         "inbox.overflow=end_session",
         "listeners.tcp.client_publish_rate=100",
-        "listeners.tcp.publish_excess=disconnect",
+        "listeners.tcp.rate_limit_action=disconnect",
     ];
     let mut cluster = PROFILE.start_with(3, &[&settings[..], &SHORT_LEASES].concat()).await;
     let receiver = WebhookReceiver::start().await;

@@ -115,7 +115,7 @@ async fn single_node_refuses_truncated_log_although_its_end_mark_is_old() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn running_leader_repairs_corrupt_files_and_new_node_gets_its_data() {
-    let settings = ["cluster.snapshot_after=64KiB", "events.memory=100"];
+    let settings = ["cluster.snapshot_threshold=64KiB", "events.cache_size=100"];
     let mut cluster = PROFILE.start_with(3, &settings).await;
     let leader = cluster.leader().await;
     let mut client = RawClient::connect(cluster.nodes[leader].mqtt(), &ClientOptions::v5("client")).await;

@@ -142,7 +142,7 @@ impl EventStream {
 
 #[apply(simulated!)]
 async fn reading_events_beyond_retention_returns_410() {
-    let cluster = PROFILE.start_with(1, &["events.retention=1000"]).await;
+    let cluster = PROFILE.start_with(1, &["events.max_stored=1000"]).await;
     let clients = (0..50).map(async |number| {
         for _ in 0..20 {
             RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5(format!("busy-{number}")))

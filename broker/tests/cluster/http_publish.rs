@@ -72,7 +72,7 @@ async fn http_publish_reaches_all_subscribers_or_one_client_on_any_node() {
 
 #[apply(simulated!)]
 async fn invalid_http_publish_is_rejected_with_reason() {
-    let cluster = PROFILE.start_with(1, &["inbox.max_bytes=64KiB", "listeners.tcp.max_packet=64KiB"]).await;
+    let cluster = PROFILE.start_with(1, &["inbox.max_bytes=64KiB", "listeners.tcp.max_packet_size=64KiB"]).await;
     for (body, status, expected_error) in [
         (json!({ "topic": "$events/client/connected" }), 422, "only the cluster itself"),
         (json!({ "topic": "a/#" }), 422, "topic: \"a/#\""),

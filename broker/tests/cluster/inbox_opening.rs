@@ -422,7 +422,7 @@ async fn will_and_retained_messages_of_a_subscriber_that_has_left_survive_a_long
 
 #[apply(simulated!)]
 async fn retained_messages_wait_for_room_only_if_they_do_not_fit() {
-    let cluster = PROFILE.start_with(1, &["inbox.max_bytes=256KiB", "listeners.tcp.max_packet=256KiB"]).await;
+    let cluster = PROFILE.start_with(1, &["inbox.max_bytes=256KiB", "listeners.tcp.max_packet_size=256KiB"]).await;
     let address = cluster.nodes[0].mqtt();
     let mut observer = RawClient::connect(address, &ClientOptions::v5("observer")).await;
     for (topic, size) in [("config/0", 50_000), ("config/1", 230_000), ("small", 1)] {

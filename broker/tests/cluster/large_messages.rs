@@ -11,7 +11,8 @@ const LARGE_PAYLOAD_BYTES: usize = PROFILE.size(5 << 20, 70 << 20);
 
 #[apply(simulated!)]
 async fn very_large_message_is_delivered_without_blocking_others() {
-    let settings = ["listeners.tcp.max_packet=128MiB", "inbox.max_bytes=256MiB", "cluster.link_window_bytes=256MiB"];
+    let settings =
+        ["listeners.tcp.max_packet_size=128MiB", "inbox.max_bytes=256MiB", "cluster.link_window_bytes=256MiB"];
     let cluster = PROFILE.start_with(3, &settings).await;
     let mut live = RawClient::connect(cluster.nodes[1].mqtt(), &ClientOptions::v5("live")).await;
     live.subscribe("large", QoS::AtMostOnce).await;

@@ -72,7 +72,7 @@ async fn queued_bytes_stay_within_limit_for_every_packet_shape() {
     const MAX_PACKET_BYTES: usize = 16 << 10;
     const MAX_QUEUED_BYTES: usize = 64 << 10;
     const SHAPES: u32 = 8;
-    let settings = ["listeners.tcp.max_packet=16KiB", "inbox.max_bytes=64KiB", "cluster.link_window_bytes=64KiB"];
+    let settings = ["listeners.tcp.max_packet_size=16KiB", "inbox.max_bytes=64KiB", "cluster.link_window_bytes=64KiB"];
     let cluster = PROFILE.start_with(2, &settings).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
     let mut subscribers = Vec::new();
@@ -124,7 +124,7 @@ async fn small_queued_message_does_not_pin_its_read_buffer() {
 
 #[apply(simulated!)]
 async fn unacknowledged_shared_deliveries_stay_within_byte_limit() {
-    let cluster = PROFILE.start_with(1, &["listeners.tcp.max_packet=16KiB", "inbox.max_bytes=64KiB"]).await;
+    let cluster = PROFILE.start_with(1, &["listeners.tcp.max_packet_size=16KiB", "inbox.max_bytes=64KiB"]).await;
     let mut member = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("member")).await;
     member.subscribe("$share/g/jobs", QoS::AtLeastOnce).await;
     let mut publisher = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("publisher")).await;
@@ -219,7 +219,7 @@ async fn session_can_hold_maximum_number_of_event_filters() {
 async fn broadcast_to_offline_sessions_is_stored_about_once() {
     const SESSIONS: usize = 400;
     const MESSAGES: usize = 4_000;
-    let cluster = PROFILE.start_with(1, &["inbox.memory=16MiB"]).await;
+    let cluster = PROFILE.start_with(1, &["inbox.max_memory=16MiB"]).await;
     let node = &cluster.nodes[0];
     let offline_options = |number: usize| ClientOptions::v5(format!("d{number}")).persistent();
     for number in 0..SESSIONS {

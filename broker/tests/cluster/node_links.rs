@@ -21,7 +21,7 @@ fn tls_settings(authority: &str, dir: &TempDir, issued: &IssuedCertificate) -> [
         format!("cluster.tls.ca={}", dir.path().join(format!("{authority}.pem")).display()),
         format!("cluster.tls.cert={}", issued.cert.display()),
         format!("cluster.tls.key={}", issued.key.display()),
-        "cluster.tls.reload=1s".to_owned(),
+        "cluster.tls.reload_interval=1s".to_owned(),
     ]
 }
 

@@ -210,7 +210,7 @@ async fn refusal_events_are_rate_limited() {
 
 #[apply(simulated!)]
 async fn oversized_publish_closes_connection_or_is_dropped_if_configured() {
-    let limit = "listeners.tcp.max_packet=4KiB";
+    let limit = "listeners.tcp.max_packet_size=4KiB";
     let large = vec![b'x'; 100 << 10];
     let cluster = PROFILE.start_with(1, &[limit]).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("client")).await;
@@ -220,7 +220,7 @@ async fn oversized_publish_closes_connection_or_is_dropped_if_configured() {
         Some(ReasonCode::PacketTooLarge)
     );
 
-    let cluster = PROFILE.start_with(1, &[limit, "listeners.tcp.oversize=drop"]).await;
+    let cluster = PROFILE.start_with(1, &[limit, "listeners.tcp.oversize_action=drop"]).await;
     for version in STRICT_VERSIONS {
         let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::new(version, "client")).await;
         client.subscribe("t", QoS::ExactlyOnce).await;

@@ -43,7 +43,7 @@ impl ReloadFixture {
         let cluster = PROFILE
             .start_customized(1, settings, |spec| {
                 let file = spec.data_dir.with_extension("toml");
-                std::fs::write(&file, "http.open = true\n").expect("failed to write file");
+                std::fs::write(&file, "http.allow_unauthenticated = true\n").expect("failed to write file");
                 spec.file = Some(file);
                 spec.settings.push(format!("http.bind=0.0.0.0:{}", spec.http_port));
             })
@@ -51,7 +51,7 @@ impl ReloadFixture {
         let file = cluster.nodes[0].spec.file.clone().expect("node has a configuration file");
         let long_lived_client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("witness")).await;
         let api = cluster.nodes[0].api();
-        let values = BTreeMap::from([("http.open".into(), "true".into())]);
+        let values = BTreeMap::from([("http.allow_unauthenticated".into(), "true".into())]);
         Self { cluster, file, values, api, tested_keys: BTreeSet::new(), long_lived_client }
     }
 
@@ -77,7 +77,7 @@ impl ReloadFixture {
     async fn assert_applied(&self, mut keys: Vec<&str>) {
         keys.sort_unstable();
         self.write_file();
-        let expected = json!({ "node": "node-0", "applied": keys.into_iter().flat_map(rollcall_config::key_name_with_alias).collect::<BTreeSet<_>>(), "needs_restart": [], "only_seeds": [] });
+        let expected = json!({ "node": "node-0", "applied": keys, "needs_restart": [], "only_seeds": [] });
         assert_eq!(self.reload().await, (StatusCode::OK, expected));
     }
 
@@ -116,7 +116,7 @@ async fn check_connack_keys(fixture: &mut ReloadFixture) {
     let cases: [(&str, &str, EffectCheck); 12] = [
         ("listeners.tcp.max_qos", "1", |ack| ack.properties.maximum_qos == Some(QoS::AtLeastOnce)),
         ("listeners.tcp.retain", "false", |ack| ack.properties.retain_available == Some(false)),
-        ("listeners.tcp.max_packet", "\"8KiB\"", |ack| ack.properties.maximum_packet_size == Some(8 << 10)),
+        ("listeners.tcp.max_packet_size", "\"8KiB\"", |ack| ack.properties.maximum_packet_size == Some(8 << 10)),
         ("session.receive_maximum", "7", |ack| ack.properties.receive_maximum == Some(7)),
         ("session.topic_alias_maximum", "3", |ack| ack.properties.topic_alias_maximum == Some(3)),
         ("listeners.tcp.keep_alive_min", "\"100s\"", |ack| ack.properties.server_keep_alive == Some(100)),
@@ -148,9 +148,9 @@ async fn check_dialect_key(fixture: &mut ReloadFixture) {
         "keep_alive_grace",
         "keep_alive_max",
         "keep_alive_min",
-        "max_packet",
+        "max_packet_size",
         "max_qos",
-        "oversize",
+        "oversize_action",
         "retain",
     ];
     let others = others.map(|leaf| format!("listeners.tcp.{leaf}"));
@@ -227,13 +227,13 @@ async fn check_tcp_keepalive_key(fixture: &mut ReloadFixture) {
 
 /// Checks the limits on a client's filters, packet size, timeouts and topic aliases, and on the number of connections.
 async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
-    fixture.set(&[("listeners.tcp.max_filter_bytes", "\"1KiB\"")]).await;
+    fixture.set(&[("listeners.tcp.max_subscription_bytes", "\"1KiB\"")]).await;
     assert_eq!(
         fixture.connect_client().await.subscribe(&"x".repeat(200), QoS::AtLeastOnce).await,
         ReasonCode::QuotaExceeded
     );
-    fixture.unset(&["listeners.tcp.max_filter_bytes"]).await;
-    fixture.set(&[("listeners.tcp.max_filters", "1")]).await;
+    fixture.unset(&["listeners.tcp.max_subscription_bytes"]).await;
+    fixture.set(&[("listeners.tcp.max_subscriptions", "1")]).await;
     let mut client = fixture.connect_client().await;
     assert_eq!(client.subscribe("one", QoS::AtLeastOnce).await, ReasonCode::GrantedQoS1);
     assert_eq!(client.subscribe("two", QoS::AtLeastOnce).await, ReasonCode::QuotaExceeded);
@@ -242,14 +242,14 @@ async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
         fixture.connect_client().await.subscribe("a/b/c", QoS::AtLeastOnce).await,
         ReasonCode::TopicFilterInvalid
     );
-    fixture.unset(&["listeners.tcp.max_filters", "listeners.tcp.max_topic_levels"]).await;
+    fixture.unset(&["listeners.tcp.max_subscriptions", "listeners.tcp.max_topic_levels"]).await;
 
-    fixture.set(&[("listeners.tcp.max_packet", "\"1KiB\""), ("listeners.tcp.oversize", "\"drop\"")]).await;
+    fixture.set(&[("listeners.tcp.max_packet_size", "\"1KiB\""), ("listeners.tcp.oversize_action", "\"drop\"")]).await;
     let mut client = fixture.connect_client().await;
     assert!(!client.try_publish("t", &[0; 4 << 10]).await, "the oversized message is refused");
     client.ping().await;
     client.disconnect().await;
-    fixture.unset(&["listeners.tcp.max_packet", "listeners.tcp.oversize"]).await;
+    fixture.unset(&["listeners.tcp.max_packet_size", "listeners.tcp.oversize_action"]).await;
 
     fixture.set(&[("listeners.tcp.keep_alive_grace", "\"+30s\"")]).await;
     let mut silent = RawClient::connect(fixture.mqtt(), &ClientOptions::v5("silent").keep_alive(1)).await;
@@ -265,7 +265,7 @@ async fn check_connection_limit_keys(fixture: &mut ReloadFixture) {
 
     check_session_expiry_key(fixture).await;
 
-    fixture.set(&[("session.topic_aliases_sent", "0")]).await;
+    fixture.set(&[("session.max_outbound_topic_aliases", "0")]).await;
     let mut connect = ClientOptions::v5("aliases").to_packet();
     connect.properties.topic_alias_maximum = Some(10);
     let mut client = RawClient::connect(fixture.mqtt(), connect).await;
@@ -353,7 +353,7 @@ async fn check_authentication_keys(fixture: &mut ReloadFixture) {
         RawClient::try_connect(fixture.mqtt(), &eve("second")).await.expect("no CONNACK received").1.reason
     };
     assert_eq!(second(fixture).await, ReasonCode::QuotaExceeded);
-    fixture.set(&[("access.sessions_per_client", "2")]).await;
+    fixture.set(&[("access.max_sessions_per_client", "2")]).await;
     assert_eq!(second(fixture).await, ReasonCode::Success);
 }
 
@@ -369,10 +369,11 @@ async fn check_rate_limit_keys(fixture: &mut ReloadFixture) {
         assert!(codes.contains(&ReasonCode::ConnectionRateExceeded), "{key}: {codes:?}");
         fixture.unset(&[key]).await;
     }
-    let rates = ["publish_rate", "publish_bytes"].map(|key| [format!("node.{key}"), format!("listeners.tcp.{key}")]);
-    let own = ["publish_rate", "publish_bytes"].map(|key| format!("listeners.tcp.client_{key}"));
+    let rates =
+        ["publish_rate", "publish_byte_rate"].map(|key| [format!("node.{key}"), format!("listeners.tcp.{key}")]);
+    let own = ["publish_rate", "publish_byte_rate"].map(|key| format!("listeners.tcp.client_{key}"));
     for key in rates.iter().flatten().chain(&own) {
-        let (limit, size) = if key.ends_with("bytes") { ("\"1KiB\"", 200) } else { ("5", 1) };
+        let (limit, size) = if key.ends_with("byte_rate") { ("\"1KiB\"", 200) } else { ("5", 1) };
         fixture.set(&[(key, limit)]).await;
         let mut client = fixture.connect_client().await;
         let started = Instant::now();
@@ -385,7 +386,7 @@ async fn check_rate_limit_keys(fixture: &mut ReloadFixture) {
         fixture.unset(&[key]).await;
     }
     let own = ("listeners.tcp.client_publish_rate", "5");
-    fixture.set(&[own, ("listeners.tcp.publish_excess", "\"disconnect\"")]).await;
+    fixture.set(&[own, ("listeners.tcp.rate_limit_action", "\"disconnect\"")]).await;
     let mut watcher = RawClient::connect(fixture.mqtt(), &ClientOptions::v5("watcher")).await;
     watcher.subscribe("t", QoS::AtMostOnce).await;
     let mut client = fixture.connect_client().await;
@@ -398,7 +399,7 @@ async fn check_rate_limit_keys(fixture: &mut ReloadFixture) {
         watcher.next_message(HANG_TIMEOUT).await;
     }
     assert!(watcher.try_next_message(Duration::from_millis(200)).await.is_none(), "one beyond the limit was routed");
-    fixture.unset(&[own.0, "listeners.tcp.publish_excess"]).await;
+    fixture.unset(&[own.0, "listeners.tcp.rate_limit_action"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -449,8 +450,7 @@ async fn every_reloadable_key_takes_effect_without_dropping_connections() {
     let seen = fixture
         .tested_keys
         .iter()
-        .map(|key| key.replace(".ws.", ".tcp.").replace(".proxied.", ".tcp.").replace(".mutual.", ".tcp."))
-        .map(|key| rollcall_config::key_name_with_alias(&key).remove(0));
+        .map(|key| key.replace(".ws.", ".tcp.").replace(".proxied.", ".tcp.").replace(".mutual.", ".tcp."));
     assert_eq!(
         seen.collect::<BTreeSet<_>>(),
         documented_reloadable_keys(),
@@ -460,7 +460,7 @@ async fn every_reloadable_key_takes_effect_without_dropping_connections() {
     check_drain_keys(fixture).await;
 }
 
-/// Checks the HTTP tokens and `http.allow_unauthenticated` (set by its former name `http.open`), on a node whose API is
+/// Checks the HTTP tokens and `http.allow_unauthenticated`, on a node whose API is
 /// not bound to loopback only.
 async fn check_http_token_keys(fixture: &mut ReloadFixture) {
     let node = &fixture.cluster.nodes[0];
@@ -474,8 +474,8 @@ async fn check_http_token_keys(fixture: &mut ReloadFixture) {
     check_sign_in_keys(fixture).await;
     fixture.unset(&["http.viewer_token", "http.metrics_token"]).await;
     assert!(viewer.get("cluster").await.is_err_and(|error| error.to_string().contains("401")));
-    // Removing the last token is refused unless `http.open` is set.
-    fixture.unset(&["http.open"]).await;
+    // Removing the last token is refused unless `http.allow_unauthenticated` is set.
+    fixture.unset(&["http.allow_unauthenticated"]).await;
     fixture.values.remove("http.token");
     fixture.write_file();
     let (status, problem) = fixture.reload().await;
@@ -485,8 +485,8 @@ async fn check_http_token_keys(fixture: &mut ReloadFixture) {
         "{problem}"
     );
     assert!(unauthenticated.get("cluster").await.is_err(), "nothing was changed");
-    fixture.values.insert("http.open".into(), "true".into());
-    fixture.tested_keys.insert("http.open".into());
+    fixture.values.insert("http.allow_unauthenticated".into(), "true".into());
+    fixture.tested_keys.insert("http.allow_unauthenticated".into());
     fixture.write_file();
     fixture.cluster.nodes[0].send_sighup();
     until("the token is gone", HANG_TIMEOUT, || async { unauthenticated.get("cluster").await.map(drop) }).await;
@@ -496,7 +496,7 @@ async fn check_http_token_keys(fixture: &mut ReloadFixture) {
 /// Checks the operator token and the sign-in keys. The fixture's API client must have the admin token.
 async fn check_sign_in_keys(fixture: &mut ReloadFixture) {
     let operator = fixture.cluster.nodes[0].api().with_token("o");
-    fixture.set(&[("http.operator_token", "\"o\""), ("http.session", "\"1h\"")]).await;
+    fixture.set(&[("http.operator_token", "\"o\""), ("http.session_ttl", "\"1h\"")]).await;
     assert!(operator.get("retained").await.is_ok());
     let response = operator.request(Method::POST, "/api/v1/signin", None).await.expect("HTTP request failed");
     let cookie = response.headers()["set-cookie"].to_str().expect("invalid header value").to_owned();
@@ -507,7 +507,7 @@ async fn check_sign_in_keys(fixture: &mut ReloadFixture) {
         ("http.oidc.client_secret", "\"hush\""),
         ("http.oidc.session_key", "\"0123456789abcdef0123456789abcdef\""),
         ("http.oidc.scopes", "\"openid\""),
-        ("http.oidc.claim", "\"roles\""),
+        ("http.oidc.role_claim", "\"roles\""),
         ("http.oidc.admins", "[\"ops\"]"),
         ("http.oidc.operators", "[\"shift\"]"),
         ("http.oidc.viewers", "[\"staff\"]"),
@@ -517,7 +517,7 @@ async fn check_sign_in_keys(fixture: &mut ReloadFixture) {
     assert_eq!(operator.get("signin").await.expect("HTTP request failed")["provider"], "login.example.org");
     fixture.unset(&provider.map(|(key, _)| key)).await;
     assert!(operator.get("signin").await.expect("HTTP request failed")["provider"].is_null());
-    fixture.unset(&["http.operator_token", "http.session"]).await;
+    fixture.unset(&["http.operator_token", "http.session_ttl"]).await;
 }
 
 /// Checks that the drain is paced but ends by `drain.timeout`, although one client per second is too slow for eleven.
@@ -562,7 +562,7 @@ async fn accepts_proxied_client(address: SocketAddr) -> bool {
 async fn invalid_reload_changes_nothing_and_restart_only_keys_are_reported() {
     let mut fixture = ReloadFixture::start(&[]).await;
     let set = |fixture: &mut ReloadFixture, values: &[(&str, &str)]| {
-        fixture.values.retain(|key, _| key == "http.open");
+        fixture.values.retain(|key, _| key == "http.allow_unauthenticated");
         fixture.values.extend(values.iter().map(|(key, value)| (key.to_string(), value.to_string())));
         fixture.write_file();
     };
@@ -570,7 +570,7 @@ async fn invalid_reload_changes_nothing_and_restart_only_keys_are_reported() {
     for (invalid, expected_error) in [
         (("listeners.tcp.max_quos", "1"), "did you mean listeners.tcp.max_qos"),
         (("drain.timeout", "\"soon\""), "drain.timeout"),
-        (("listeners.tcp.max_packet", "\"8MiB\""), "inbox.max_bytes"),
+        (("listeners.tcp.max_packet_size", "\"8MiB\""), "inbox.max_bytes"),
         (("this is", "not TOML"), "TOML"),
     ] {
         set(&mut fixture, &[max_qos, invalid]);
@@ -584,7 +584,7 @@ async fn invalid_reload_changes_nothing_and_restart_only_keys_are_reported() {
         );
     }
     // A reloadable value conflicts with the running value of a key that needs a restart.
-    set(&mut fixture, &[max_qos, ("inbox.max_bytes", "\"16MiB\""), ("listeners.tcp.max_packet", "\"8MiB\"")]);
+    set(&mut fixture, &[max_qos, ("inbox.max_bytes", "\"16MiB\""), ("listeners.tcp.max_packet_size", "\"8MiB\"")]);
     let (status, problem) = fixture.reload().await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{problem}");
 

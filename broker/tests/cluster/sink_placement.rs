@@ -64,7 +64,7 @@ async fn sinks_are_spread_over_nodes_and_move_on_failure_or_drain() {
 
 #[tokio::test]
 async fn sink_blocked_by_full_dead_letters_reports_error() {
-    let cluster = TestCluster::start_with(1, &["sinks.dead_letters=0"]).await;
+    let cluster = TestCluster::start_with(1, &["sinks.max_dead_letters=0"]).await;
     let receiver = WebhookReceiver::start_responding(|_| StatusCode::BAD_REQUEST).await;
     set_sink(&cluster, "full", json!({ "type": "webhook", "url": receiver.url, "messages": ["m"] })).await;
     RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("pump"))

@@ -149,7 +149,7 @@ async fn webhook_gets_events_in_azure_format_and_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_delivery_is_retried_on_schedule_then_dead_lettered() {
-    let cluster = PROFILE.start_with(1, &["sinks.retry=100ms,300ms", "sinks.attempts=4"]).await;
+    let cluster = PROFILE.start_with(1, &["sinks.retry_delays=100ms,300ms", "sinks.max_attempts=4"]).await;
     let recovered = Arc::new(AtomicBool::new(false));
     let has_recovered = Arc::clone(&recovered);
     let receiver = WebhookReceiver::start_responding(move |call| match call.header("ce-subject") {
@@ -206,7 +206,7 @@ async fn failed_delivery_is_retried_on_schedule_then_dead_lettered() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sink_misses_no_event_across_leader_failure() {
-    let mut cluster = PROFILE.start_with(3, &["sinks.retry=50ms"]).await;
+    let mut cluster = PROFILE.start_with(3, &["sinks.retry_delays=50ms"]).await;
     let count = AtomicUsize::new(0);
     let receiver = WebhookReceiver::start_responding(move |_| match count.fetch_add(1, Ordering::Relaxed) % 7 {
         3 => StatusCode::TOO_MANY_REQUESTS,
@@ -294,7 +294,7 @@ async fn topic_and_file_sinks_are_loaded_from_sinks_file() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_reach_webhook_after_it_recovers() {
-    let cluster = PROFILE.start_with(2, &["sinks.retry=100ms"]).await;
+    let cluster = PROFILE.start_with(2, &["sinks.retry_delays=100ms"]).await;
     let is_up = Arc::new(AtomicBool::new(false));
     let is_available = Arc::clone(&is_up);
     let receiver = WebhookReceiver::start_responding(move |_| match is_available.load(Ordering::Relaxed) {

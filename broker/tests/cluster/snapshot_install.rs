@@ -95,7 +95,7 @@ async fn wait_for_same_state_hash(cluster: &TestCluster) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_behind_purged_log_installs_snapshot_and_earlier_events() {
-    let mut cluster = PROFILE.start_with(3, &["cluster.snapshot_after=64KiB"]).await;
+    let mut cluster = PROFILE.start_with(3, &["cluster.snapshot_threshold=64KiB"]).await;
     cluster.nodes[2].kill();
     purge_earlier_entries(&cluster).await;
     cluster.nodes[2].spawn();

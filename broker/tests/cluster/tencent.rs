@@ -23,7 +23,7 @@ async fn start_tencent_cluster() -> (TestCluster, [SocketAddr; 3]) {
         "listeners.tcp.dialect=tencent",
         "listeners.other.type=ws",
         "listeners.other.dialect=tencent",
-        "listeners.other.max_packet=64KiB",
+        "listeners.other.max_packet_size=64KiB",
     ];
     let cluster = PROFILE
         .start_customized(3, &settings, |spec| {

@@ -109,7 +109,7 @@ async fn reloaded_certificate_is_served_without_dropping_connections() {
     let old = TestCa::new(dir.path(), "old");
     let new = TestCa::new(dir.path(), "new");
     let identity = old.issue("node");
-    let (_cluster, tls) = start_with_tls_listener(&identity, &["listeners.other.tls.reload=1s"]).await;
+    let (_cluster, tls) = start_with_tls_listener(&identity, &["listeners.other.tls.reload_interval=1s"]).await;
     let tunnel_address = tunnel::tls(tls, old.client_config(&TLS13, None)).await;
     let mut staying = RawClient::connect(tunnel_address, &ClientOptions::v5("staying")).await;
     // An invalid certificate file is ignored.
@@ -132,7 +132,7 @@ async fn reloaded_client_ca_applies_to_new_connections() {
     let ca = dir.path().join("clients.pem");
     std::fs::copy(old.ca_certificate_path("old"), &ca).expect("failed to write file");
     let settings = [
-        "listeners.other.tls.reload=1s".to_owned(),
+        "listeners.other.tls.reload_interval=1s".to_owned(),
         "listeners.other.tls.client_auth=required".to_owned(),
         format!("listeners.other.tls.client_ca={}", ca.display()),
     ];
@@ -288,7 +288,7 @@ async fn text_frame_between_binary_frames_closes_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frame_larger_than_max_packet_closes_connection() {
     let (_cluster, address) =
-        start_with_listener(&["listeners.other.type=ws", "listeners.other.max_packet=4KiB"]).await;
+        start_with_listener(&["listeners.other.type=ws", "listeners.other.max_packet_size=4KiB"]).await;
     let mut socket = connect_websocket(address, "/mqtt", Some("mqtt")).await.expect("connection was refused");
     send_frame(&mut socket, CONNECT_BYTES).await;
     read_frame_bytes(&mut socket, 4).await;

@@ -73,7 +73,7 @@ async fn poison_message_loses_no_other_message_across_leader_failure() {
     let messages = std::env::var("ROLLCALL_MESSAGES")
         .map_or(PROFILE.size(300, 600), |count| count.parse().expect("expected a number"));
     let poison = messages * 2 / 3;
-    let settings = ["sinks.retry=50ms", "sinks.attempts=3", "sinks.batch=25"];
+    let settings = ["sinks.retry_delays=50ms", "sinks.max_attempts=3", "sinks.max_batch_size=25"];
     let mut cluster = PROFILE.start_with(3, &[&settings[..], &SHORT_LEASES].concat()).await;
     // Slow enough for the leader to be killed halfway through.
     let requests_per_minute = messages * 60 / (2 + messages / 400);
@@ -133,7 +133,7 @@ async fn poison_message_loses_no_other_message_across_leader_failure() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn webhook_retry_after_pauses_all_deliveries() {
-    let cluster = PROFILE.start_with(1, &["sinks.retry=10ms"]).await;
+    let cluster = PROFILE.start_with(1, &["sinks.retry_delays=10ms"]).await;
     let is_first = AtomicBool::new(true);
     let receiver = WebhookReceiver::start_responding(move |_| match is_first.swap(false, Ordering::Relaxed) {
         true => (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "3")]).into_response(),

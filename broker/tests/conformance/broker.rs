@@ -59,7 +59,7 @@ const LISTENERS: [ListenerPreset; 3] =
 
 const RESTRICTED_SETTINGS: [(&str, &str); 3] = [("max_qos", "1"), ("retain", "false"), ("keep_alive_max", "60s")];
 const SMALL_LIMITS_SETTINGS: [(&str, &str); 3] =
-    [("max_packet", "1KiB"), ("client_id_policy", "alphanumeric"), ("client_id_max_length", "23")];
+    [("max_packet_size", "1KiB"), ("client_id_policy", "alphanumeric"), ("client_id_max_length", "23")];
 /// The configured name of each of [`LISTENERS`].
 const LISTENER_NAMES: [&str; LISTENERS.len()] = ["tcp", "narrow", "small"];
 /// How long the nodes may take to start. It only catches hangs.

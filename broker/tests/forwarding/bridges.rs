@@ -144,7 +144,7 @@ async fn configured_bridge_uses_mqtt_3_with_client_certificate_and_keeps_retain(
 #[tokio::test]
 async fn message_rejected_by_remote_broker_is_dead_lettered_and_others_continue() {
     let (here, there) =
-        tokio::join!(TestCluster::start(1), TestCluster::start_with(1, &["listeners.tcp.max_packet=2KiB"]));
+        tokio::join!(TestCluster::start(1), TestCluster::start_with(1, &["listeners.tcp.max_packet_size=2KiB"]));
     let mut reader = connect_subscriber(there.nodes[0].mqtt(), "a").await;
     set_sink(&here, "up", bridge_sink(here.nodes[0].mqtt(), &["a", "b out 1 \"\" $SYS/"])).await;
     publish(&here, &[("a", b"1"), ("a", &[0; 4_096]), ("b", b"not allowed"), ("a", b"2"), ("a", b"end")]).await;

@@ -29,7 +29,7 @@ const MALFORMED_MARKER: &str = "malformed";
 const FAULT_DURATION: Duration = Duration::from_millis(3_500);
 /// The sink's request timeout and retry policy. The timeout must cover the PostgreSQL login, which is slow in a debug
 /// build on a busy machine.
-const SINK_SETTINGS: [&str; 3] = ["sinks.timeout=3s", "sinks.retry=200ms", "sinks.attempts=40"];
+const SINK_SETTINGS: [&str; 3] = ["sinks.timeout=3s", "sinks.retry_delays=200ms", "sinks.max_attempts=40"];
 
 /// The state of a sink's destination during one phase of a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -225,7 +225,7 @@ async fn kafka_sink_loses_no_message_under_faults() {
 /// Runs the fault phases against a bridge to another Rollcall node, which closes the connection for an oversized
 /// message of MQTT 3.1.1.
 async fn run_bridge_faults(version: &str, topics: &[&str]) {
-    let remote = TestCluster::start_with(1, &[&format!("listeners.tcp.max_packet={MAX_MESSAGE_BYTES}B")]).await;
+    let remote = TestCluster::start_with(1, &[&format!("listeners.tcp.max_packet_size={MAX_MESSAGE_BYTES}B")]).await;
     let address = remote.nodes[0].mqtt();
     let remote = tokio::sync::Mutex::new(remote);
     let reader = ClientOptions::v5("reader").persistent();

@@ -15,7 +15,7 @@ use crate::{ctl_sinks, env_or, merge_json, publish, read_or_empty, request_test_
 async fn rows_are_written_once_in_order_with_publish_time_after_an_outage() {
     // An outage must not produce dead letters, even with a single attempt.
     let (mut cluster, mut postgres) =
-        tokio::join!(TestCluster::start_with(3, &["sinks.attempts=1"]), TestPostgres::start());
+        tokio::join!(TestCluster::start_with(3, &["sinks.max_attempts=1"]), TestPostgres::start());
     postgres.sql("CREATE TABLE readings (n serial, message_id text UNIQUE, position int8, time timestamptz, client_id text, payload text)").await;
     let set =
         ["set", "db", "--postgres", &postgres.url(), "--password", "--table", "readings", "--messages", "meters/#"];

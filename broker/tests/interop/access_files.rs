@@ -138,7 +138,7 @@ async fn acl_file_grants_same_permissions_as_in_mosquitto() {
             .expect("failed to write file");
     }
     let settings =
-        [&format!("access.users_file={users_path}"), &format!("access.acl_file={acl_path}"), "access.forbidden=drop"];
+        [&format!("access.users_file={users_path}"), &format!("access.acl_file={acl_path}"), "access.deny_action=drop"];
     let cluster = PROFILE.start_with(1, &settings).await;
     assert_eq!(observe_permissions(cluster.nodes[0].mqtt()).await, expected);
 

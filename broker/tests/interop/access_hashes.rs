@@ -33,7 +33,7 @@ pub async fn write_mosquitto_password_file(file: &Path, names: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn foreign_hashes_stay_valid_and_are_rehashed_without_disconnecting() {
-    let cluster = PROFILE.start_with(1, &["access.anonymous=false", "access.rehash=true"]).await;
+    let cluster = PROFILE.start_with(1, &["access.anonymous=false", "access.rehash_passwords=true"]).await;
     let file = cluster.scratch_path("passwd");
     write_mosquitto_password_file(&file, &["seven", "six"]).await;
     let import_users = async || {

@@ -372,7 +372,7 @@ async fn retain_until_disks_are_full(cluster: &TestCluster, client: &mut RawClie
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_filling_disks_is_refused_while_others_are_served() {
-    let (mut cluster, disks) = start_with_small_disks(3, &["inbox.memory=32MiB"]).await;
+    let (mut cluster, disks) = start_with_small_disks(3, &["inbox.max_memory=32MiB"]).await;
     let offline = ClientOptions::v5("asleep").persistent();
     let mut subscriber = RawClient::connect(cluster.nodes[1].mqtt(), &offline).await;
     subscriber.subscribe("stored", QoS::AtLeastOnce).await;

@@ -16,11 +16,11 @@ pub const LARGE_INBOX_SETTINGS: [&str; 2] = ["inbox.max_messages=1000000", "inbo
 /// Raises the event retention and the rate limits, so that they cannot explain a missing event or a refused valid
 /// login.
 pub const BASE_SETTINGS: [&str; 5] = [
-    "events.retention=100000000",
+    "events.max_stored=100000000",
     "events.refusal_burst=1000000",
     "events.refusal_rate=1000000",
-    "access.wrong_burst=1000000",
-    "access.wrong_rate=1000000",
+    "access.failed_login_burst=1000000",
+    "access.failed_login_rate=1000000",
 ];
 /// Less than a command takes, so that the Raft log covers fewer events than [`Scenario::max_stored_events`].
 const RAFT_LOG_BYTES_PER_STORED_EVENT: u64 = 70;
@@ -87,7 +87,7 @@ impl Scenario {
         }
         // Later settings win.
         if let Some(max_stored) = self.max_stored_events {
-            settings.push(format!("events.retention={max_stored}"));
+            settings.push(format!("events.max_stored={max_stored}"));
             // The Raft log must be short too, or a new node would recreate all events by replaying it.
             settings.push(format!("cluster.snapshot_threshold={}B", max_stored * RAFT_LOG_BYTES_PER_STORED_EVENT));
         }

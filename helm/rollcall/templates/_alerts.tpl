@@ -15,9 +15,7 @@ not follow intervals above five minutes, after which Prometheus takes every samp
 {{- range .Values.extraEnv }}
 {{- if eq .name "ROLLCALL__NODE__EXIT_DELAY" }}{{ $isSet = true }}{{ end }}
 {{- end }}
-{{- /* Early builds of 0.1.0 do not know the key, and would not start. */}}
-{{- $isKnown := not (hasPrefix "0.1.0" (default "" .Values.image.tag)) }}
-{{- if and $isKnown (not $isSet) }}{{ include "rollcall.scrapeSeconds" . | max 30 | min 300 | add 10 }}{{ end }}
+{{- if not $isSet }}{{ include "rollcall.scrapeSeconds" . | max 30 | min 300 | add 10 }}{{ end }}
 {{- end }}
 
 {{/* The settings of the liveness probe. A failed node fails it, so by default the kubelet waits for the end of the exit delay. */}}

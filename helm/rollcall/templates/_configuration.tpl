@@ -12,30 +12,8 @@
 {{- end }}
 {{- end }}
 
-{{/*
-Changes the keys in the nested map `.values` to their former names, in place. Every image accepts those, so the chart works with older
-images, and renaming a key in the values restarts no pod. `.prefix` is the map's section, and `.formerNames` is files/former-keys.
-*/}}
-{{- define "rollcall.useFormerNames" -}}
-{{- range $key := keys .values | sortAlpha }}
-{{- $name := print $.prefix $key }}
-{{- $value := get $.values $key }}
-{{- $former := get $.formerNames (include "rollcall.keyOf" $name) }}
-{{- if kindIs "map" $value }}
-{{- include "rollcall.useFormerNames" (dict "prefix" (print $name ".") "values" $value "formerNames" $.formerNames) }}
-{{- else if $former }}
-{{- if and (hasKey $.values $former) (ne (toJson (get $.values $former)) (toJson $value)) }}
-{{- fail (printf "%s%s is the former name of %s, but their values differ: set only %s" $.prefix $former $name $name) }}
-{{- end }}
-{{- $_ := set $.values $former $value }}
-{{- $_ := unset $.values $key }}
-{{- end }}
-{{- end }}
-{{- end }}
-
 {{/* The configuration that all pods share, including secrets. What differs between pods is in their environment. */}}
 {{- define "rollcall.configuration" -}}
-{{- $formerNames := .Files.Get "files/former-keys" | fromYaml }}
 {{- $listeners := dict }}
 {{- range $name, $listener := include "rollcall.listeners" . | fromJson }}
 {{- $tls := dict }}
@@ -74,16 +52,7 @@ images, and renaming a key in the values restarts no pod. `.prefix` is the map's
   "http" $http
   "cluster" $cluster
   "listeners" $listeners }}
-{{- include "rollcall.useFormerNames" (dict "prefix" "" "values" $own "formerNames" $formerNames) }}
 {{- $config := deepCopy .Values.config }}
-{{- /* If both names are set, the one with the default yields. It comes from values.yaml, or from that of an earlier chart. */}}
-{{- $node := default dict $config.node }}
-{{- if and (hasKey $node "reload") (hasKey $node "reload_interval") }}
-{{- if eq (toString $node.reload_interval) "10s" }}{{ $_ := unset $node "reload_interval" }}
-{{- else if eq (default "10s" $node.reload) "10s" }}{{ $_ := unset $node "reload" }}
-{{- end }}
-{{- end }}
-{{- include "rollcall.useFormerNames" (dict "prefix" "" "values" $config "formerNames" $formerNames) }}
 {{- $_ := set $config "drain" (merge (default dict $config.drain) (dict "timeout" (printf "%ds" (include "rollcall.drainSeconds" . | int)))) }}
 {{- with include "rollcall.exitDelaySeconds" . }}
 {{- $_ := set $config "node" (merge (dict "exit_delay" (print . "s")) (default dict $config.node)) }}
@@ -91,9 +60,7 @@ images, and renaming a key in the values restarts no pod. `.prefix` is the map's
 {{- /* `auto` is the default. */}}
 {{- if eq (dig "cluster" "shards" "" $config | toString) "auto" }}{{ $_ := unset $config.cluster "shards" }}{{ end }}
 {{- with include "rollcall.messageMemory" . }}
-{{- $inbox := dict "max_memory" . }}
-{{- include "rollcall.useFormerNames" (dict "prefix" "inbox." "values" $inbox "formerNames" $formerNames) }}
-{{- $_ := set $config "inbox" (merge (default dict $config.inbox) $inbox) }}
+{{- $_ := set $config "inbox" (merge (default dict $config.inbox) (dict "max_memory" .)) }}
 {{- end }}
 {{- if eq (include "rollcall.isClosed" .) "true" }}
 {{- $_ := set $config "access" (merge (dict "anonymous" false) (default dict $config.access)) }}

@@ -5,17 +5,16 @@
 - { name: POD_INDEX, valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } } }
 - { name: ROLLCALL__NODE__NAME, value: $(POD_NAME) }
 # With it a node that was removed knows that it is wanted again.
-{{- /* This is `node.host_id`, under the name that every image accepts: see rollcall.useFormerNames. */}}
-- { name: ROLLCALL__NODE__PLACE, valueFrom: { fieldRef: { fieldPath: metadata.uid } } }
+- { name: ROLLCALL__NODE__HOST_ID, valueFrom: { fieldRef: { fieldPath: metadata.uid } } }
 {{- if not (dig "node" "zone" "" .Values.config) }}
 # Kubernetes copies this label from the pod's node, by default from 1.35 on. Without it, the value is empty.
 - { name: ROLLCALL__NODE__ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
 {{- end }}
 - { name: ROLLCALL__NODE__ADVERTISE_MQTT, value: {{ include "rollcall.advertised" . | quote }} }
-{{- $nodeFormat := or (dig "events" "node_format" "" .Values.config) (dig "events" "node" "" .Values.config) }}
+{{- $nodeFormat := dig "events" "node_format" "" .Values.config }}
 {{- if not (or $nodeFormat (contains "$(" (include "rollcall.advertised" .))) }}
-{{- /* All pods advertise the same address. This is `events.node_format`, under the name that every image accepts. */}}
-- { name: ROLLCALL__EVENTS__NODE, value: name }
+{{- /* All pods advertise the same address. */}}
+- { name: ROLLCALL__EVENTS__NODE_FORMAT, value: name }
 {{- end }}
 - { name: ROLLCALL__CLUSTER__RPC_ADVERTISE, value: "$(POD_NAME).{{ include "rollcall.podDomain" . }}:7400" }
 # Those that form the cluster, and the pod itself, which may be one of them.
@@ -51,8 +50,6 @@ The last definition wins and keeps its position, so that it can refer to those b
 node's name and addresses refer to them, so they stay first and must not change.
 */}}
 {{- define "rollcall.mergeEnv" -}}
-{{- /* The chart sets these under their former names, and the program refuses different values under both. */}}
-{{- $formerNames := dict "ROLLCALL__NODE__HOST_ID" "ROLLCALL__NODE__PLACE" "ROLLCALL__EVENTS__NODE_FORMAT" "ROLLCALL__EVENTS__NODE" }}
 {{- $podFields := dict }}
 {{- range .own }}
 {{- if hasPrefix "POD_" .name }}{{ $_ := set $podFields .name .valueFrom.fieldRef.fieldPath }}{{ end }}
@@ -62,10 +59,9 @@ node's name and addresses refer to them, so they stay first and must not change.
 {{- $name := $variable.name | required "extraEnv: every variable needs a name" | toString }}
 {{- $field := get $podFields $name }}
 {{- if not $field }}
-{{- $replaced := list $name (get $formerNames $name) }}
 {{- $others := list }}
 {{- range $merged }}
-{{- if not (has .name $replaced) }}{{ $others = append $others . }}{{ end }}
+{{- if ne (toString .name) $name }}{{ $others = append $others . }}{{ end }}
 {{- end }}
 {{- $merged = append $others $variable }}
 {{- else if ne $field (dig "fieldRef" "fieldPath" "" (default dict $variable.valueFrom)) }}

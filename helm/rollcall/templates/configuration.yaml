@@ -1,7 +1,7 @@
 {{- $name := include "rollcall.name" . }}
 apiVersion: v1
 kind: ConfigMap
-metadata: {{- include "rollcall.metadata" (dict "root" . "name" $name "annotations" (dict "rollcall/applies-shards" "true")) | nindent 2 }}
+metadata: {{- include "rollcall.metadata" (dict "root" . "name" $name) | nindent 2 }}
 data:
   rollcall.toml: |
     {{- include "rollcall.toml" . | nindent 4 }}

@@ -18,9 +18,7 @@ It runs if an upgrade changes them, so that other upgrades keep what `rollcall c
 {{- $value := default $setting.default $given | toString }}
 {{- $line := regexFind (printf "(?m)^cluster\\.%s = .*$" $setting.key) (dig "data" "rollcall.toml" "" $found) }}
 {{- $before := regexFind "[0-9]+" $line | default $setting.default }}
-{{- /* Earlier charts wrote a number for `auto`, and restart their pods in this upgrade, which then know that it is `auto`. */}}
-{{- $isComputed := and (eq $value "auto") (not (hasKey (dig "metadata" "annotations" dict $found) "rollcall/applies-shards")) }}
-{{- if or (and (ne $value $before) (not $isComputed)) (has $setting.option $failedArgs) (and $given (not $found)) }}
+{{- if or (ne $value $before) (has $setting.option $failedArgs) (and $given (not $found)) }}
 {{- $options = concat $options (list $setting.option $value) }}
 {{- end }}
 {{- end }}

@@ -35,7 +35,7 @@ pub struct BacklogScenario {
     /// The number of messages per session.
     pub messages: u32,
     pub payload_bytes: usize,
-    /// The value of `inbox.memory`: how much of the backlog a node keeps in memory.
+    /// The value of `inbox.max_memory`: how much of the backlog a node keeps in memory.
     pub inbox_memory_bytes: u64,
 }
 
@@ -56,7 +56,7 @@ impl BacklogScenario {
     /// not reclaimed.
     pub async fn run(self, log_progress: fn(&str)) -> BacklogReport {
         let settings = [
-            format!("inbox.memory={}B", self.inbox_memory_bytes),
+            format!("inbox.max_memory={}B", self.inbox_memory_bytes),
             format!("inbox.max_messages={}", self.messages),
             "inbox.max_bytes=1GiB".to_owned(),
         ];
@@ -203,7 +203,7 @@ impl fmt::Display for BacklogReport {
         writeln!(out, "drained  {:>10.1?}  {:>8.0}/s", self.drain_time, total / self.drain_time.as_secs_f64())?;
         writeln!(
             out,
-            "memory   {:>10}  at most, inbox.memory {}",
+            "memory   {:>10}  at most, inbox.max_memory {}",
             format_mib(self.peak_memory_bytes),
             format_mib(inbox_memory_bytes)
         )?;

@@ -16,8 +16,12 @@ use crate::node::NodeSpec;
 use crate::simulation::is_simulated;
 
 /// Settings for real processes, under which a slow machine causes no refusals and few elections. A test's own settings override them.
-const TOLERANT_SETTINGS: &[&str] =
-    &["cluster.heartbeat=200ms", "cluster.election=600ms", "cluster.claim_timeout=20s", "cluster.rpc_timeout=3s"];
+const TOLERANT_SETTINGS: &[&str] = &[
+    "cluster.heartbeat_interval=200ms",
+    "cluster.election_timeout=600ms",
+    "cluster.claim_timeout=20s",
+    "cluster.rpc_timeout=3s",
+];
 
 /// The soft limit of open files that a test process needs: enough for the sockets of all tests that run at the same
 /// time, and below the maximum of macOS.

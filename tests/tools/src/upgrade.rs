@@ -28,8 +28,12 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to watch a feature level that must not rise. The leader checks it several times meanwhile.
 const LEVEL_OBSERVATION_TIME: Duration = Duration::from_secs(3);
 /// With these, each version reads snapshots and spilled messages of the other. The keys are those that all releases know.
-const SETTINGS: [&str; 4] =
-    ["cluster.snapshot_after=256KiB", "inbox.memory=1MiB", "inbox.max_messages=1000000", "inbox.max_bytes=1GiB"];
+const SETTINGS: [&str; 4] = [
+    "cluster.snapshot_threshold=256KiB",
+    "inbox.max_memory=1MiB",
+    "inbox.max_messages=1000000",
+    "inbox.max_bytes=1GiB",
+];
 const TOPIC: &str = "upgrade/x";
 const PAYLOAD_BYTES: usize = 1_024;
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(5);

@@ -44,7 +44,7 @@ impl AdminClient<'_> {
                 self.print_json_or(json, || settings.push(setting));
             }
         }
-        // The table leaves out the former names of keys.
+        // A node of version 0.4.0 also lists the former names of keys.
         settings.retain(|setting| setting.replaced_by.is_none());
         self.print_table(&TextTable::from_items(&settings, &columns!(SettingSummary: key, value, origin)));
         Ok(())

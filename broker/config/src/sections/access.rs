@@ -23,7 +23,7 @@ config_section! {
         pub default: AccessDefault,
         /// The reaction to a denied publish that MQTT cannot report (3.x, or QoS 0). With `drop`, as in Mosquitto and
         /// EMQX, the client stays connected, and a client with a denied will connects without it.
-        #[config(choice(&["disconnect", "drop"]), default = "disconnect", change = Reload, formerly = "forbidden")]
+        #[config(choice(&["disconnect", "drop"]), default = "disconnect", change = Reload)]
         pub deny_action: DenyAction,
         /// A file of users and password hashes, in Mosquitto's format or TOML. A change on one node applies on all
         /// within a second.
@@ -33,20 +33,20 @@ config_section! {
         #[config(ValueType::OptionalPath)]
         pub acl_file: Option<PathBuf>,
         /// Replaces another broker's password hash with argon2id when its user logs in, except in `users_file`.
-        #[config(ValueType::Bool, default = "false", formerly = "rehash")]
+        #[config(ValueType::Bool, default = "false")]
         pub rehash_passwords: bool,
         /// Different wrong passwords in a row for one username from one address before further ones are refused unchecked,
         /// unless they last succeeded from there. After as many for any usernames, the address's logins are checked slowly.
-        #[config(integer(1, 1_000_000), default = "20", formerly = "wrong_burst")]
+        #[config(integer(1, 1_000_000), default = "20")]
         pub failed_login_burst: u64,
         /// Further wrong passwords allowed per second.
-        #[config(integer(1, 1_000_000), default = "2", formerly = "wrong_rate")]
+        #[config(integer(1, 1_000_000), default = "2")]
         pub failed_login_rate: u64,
         /// Maximum passwords waiting for verification on one node.
-        #[config(integer(1, 1_000_000), default = "10000", formerly = "passwords_waiting")]
+        #[config(integer(1, 1_000_000), default = "10000")]
         pub max_pending_password_checks: usize,
         /// Maximum online and offline sessions of a registered client (`/api/v1/clients`). 0: unlimited.
-        #[config(integer(0, 1_000_000), default = "1", change = Reload, formerly = "sessions_per_client")]
+        #[config(integer(0, 1_000_000), default = "1", change = Reload)]
         pub max_sessions_per_client: u32,
         /// Checks client certificates with the OCSP responder that they name. Without a response, `asked` accepts the
         /// client and `required` refuses it.
@@ -93,7 +93,7 @@ config_section! {
         #[config(ValueType::OptionalPath)]
         pub ca: Option<PathBuf>,
         /// How often the keys are reloaded. After a failure, the previous keys stay in use.
-        #[config(duration(SECOND, 1_000 * SECOND), default = "5m", formerly = "refresh")]
+        #[config(duration(SECOND, 1_000 * SECOND), default = "5m")]
         pub refresh_interval: Duration,
         /// The clock skew tolerated for `nbf` and `exp`, in whole seconds.
         #[config(duration(0, 10 * MINUTE), default = "60s")]
@@ -103,10 +103,10 @@ config_section! {
         #[config(choice(&["username", "password"]), default = "password")]
         pub from: JwtLocation,
         /// The claim that holds the username. The username in the CONNECT is ignored.
-        #[config(ValueType::OptionalText, default = "sub", formerly = "username")]
+        #[config(ValueType::OptionalText, default = "sub")]
         pub username_claim: Option<String>,
         /// A claim that must contain the client id. Unset: tokens are valid for any client id.
-        #[config(ValueType::OptionalText, formerly = "client_id")]
+        #[config(ValueType::OptionalText)]
         pub client_id_claim: Option<String>,
         /// The required value of `iss`.
         #[config(ValueType::OptionalText)]
@@ -125,7 +125,7 @@ config_section! {
         #[config(ValueType::Secret)]
         pub key: Option<SecretString>,
         /// A second valid group key, for key rotation.
-        #[config(ValueType::Secret, formerly = "second_key")]
+        #[config(ValueType::Secret)]
         pub secondary_key: Option<SecretString>,
     }
 }
@@ -146,14 +146,14 @@ config_section! {
         #[config(duration(10, MINUTE), default = "2s")]
         pub timeout: Duration,
         /// Maximum concurrent requests. Further ones wait.
-        #[config(integer(1, 10_000), default = "64", formerly = "at_once")]
+        #[config(integer(1, 10_000), default = "64")]
         pub max_concurrent_requests: usize,
         /// How long a response is cached for the same credentials. `0s`: no caching.
-        #[config(duration(0, HOUR), default = "10s", formerly = "cache")]
+        #[config(duration(0, HOUR), default = "10s")]
         pub cache_ttl: Duration,
         /// How long requests are suspended after five failures in a row. Meanwhile, clients that depend on the server
         /// are refused.
-        #[config(duration(0, 10 * MINUTE), default = "5s", formerly = "pause")]
+        #[config(duration(0, 10 * MINUTE), default = "5s")]
         pub circuit_breaker_timeout: Duration,
         /// The format of requests and responses: Rollcall's, EMQX 5's, or mosquitto-go-auth's.
         #[config(choice(&["rollcall", "emqx", "go-auth"]), default = "rollcall")]
@@ -182,13 +182,13 @@ config_section! {
         #[config(ValueType::Texts)]
         pub acl_body: Vec<String>,
         /// How long a connection caches a response from `acl_url`. `0s`: no caching.
-        #[config(duration(0, HOUR), default = "1m", formerly = "acl_cache")]
+        #[config(duration(0, HOUR), default = "1m")]
         pub acl_cache_ttl: Duration,
         /// For `go-auth`: the URL that decides whether a user is a superuser.
         #[config(ValueType::OptionalUrl)]
         pub superuser_url: Option<SecretUrl>,
         /// For `go-auth`: whether the server allows by status 2xx alone, by the JSON field `ok`, or by the text `ok`.
-        #[config(choice(&["status", "json", "text"]), default = "status", formerly = "response")]
+        #[config(choice(&["status", "json", "text"]), default = "status")]
         pub response_mode: GoAuthResponseMode,
     }
 }

@@ -44,10 +44,10 @@ config_section! {
         #[config(integer(1, 7), default = "5")]
         pub voters: usize,
         /// How often a Raft leader sends heartbeats. Must be below `election_timeout`.
-        #[config(duration(10, 10 * SECOND), default = "100ms", formerly = "heartbeat")]
+        #[config(duration(10, 10 * SECOND), default = "100ms")]
         pub heartbeat_interval: Duration,
         /// Minimum silence of a Raft leader before an election starts.
-        #[config(duration(50, 30 * SECOND), default = "300ms", formerly = "election")]
+        #[config(duration(50, 30 * SECOND), default = "300ms")]
         pub election_timeout: Duration,
         /// How long a node without contact to the leader routes by its own copy of the subscriptions; then its
         /// publishers wait. At least three times `election_timeout`, so that elections delay nobody.
@@ -68,17 +68,17 @@ config_section! {
         #[config(duration(0, 100), default = "0ms")]
         pub batch_interval: Duration,
         /// Maximum commands per batch.
-        #[config(integer(1, 65_536), default = "4096", formerly = "batch_commands")]
+        #[config(integer(1, 65_536), default = "4096")]
         pub max_batch_commands: usize,
         /// Maximum roster commands queued on one node. Further ones wait for room.
-        #[config(integer(1, 10_000_000), default = "65536", formerly = "queue")]
+        #[config(integer(1, 10_000_000), default = "65536")]
         pub max_pending_commands: usize,
         /// Maximum commands queued for one shard on one node.
-        #[config(integer(1, 10_000_000), default = "16384", formerly = "shard_queue")]
+        #[config(integer(1, 10_000_000), default = "16384")]
         pub max_pending_shard_commands: usize,
         /// Like `max_pending_shard_commands`, in bytes. The default is at most a 32nd of `node.max_memory`. It is lowered,
         /// down to 256KiB, until the queues of all nodes for the shards of one node fit into a 16th of `disk.reserve`.
-        #[config(size(64 * KIB, 4 * GIB), default = "16MiB", formerly = "shard_queue_bytes")]
+        #[config(size(64 * KIB, 4 * GIB), default = "16MiB")]
         pub max_pending_shard_bytes: u64,
         /// How long a CONNECT, SUBSCRIBE or UNSUBSCRIBE waits for the cluster's decision before it is refused.
         #[config(duration(100, 60 * SECOND), default = "5s")]
@@ -93,10 +93,10 @@ config_section! {
         #[config(duration(50, 60 * SECOND), default = "1s")]
         pub rpc_timeout: Duration,
         /// Sessions of a dead node that one command releases.
-        #[config(integer(1, 65_536), default = "1000", formerly = "reap_batch")]
+        #[config(integer(1, 65_536), default = "1000")]
         pub reap_batch_size: u32,
         /// How much a log grows between snapshots, or the last snapshot's size if larger.
-        #[config(size(64 * KIB, 64 * GIB), default = "64MiB", formerly = "snapshot_after")]
+        #[config(size(64 * KIB, 64 * GIB), default = "64MiB")]
         pub snapshot_threshold: u64,
         /// Mutual TLS 1.3 between nodes, with certificates from one private CA. Set all three files or none. Without
         /// TLS, nodes only communicate on loopback, unless `cluster.plaintext` is set.
@@ -133,7 +133,7 @@ config_section! {
         #[config(ValueType::OptionalPath)]
         pub key: Option<PathBuf>,
         /// How often these files are checked for changes, which apply to new connections.
-        #[config(duration(SECOND, DAY), default = "10s", formerly = "reload")]
+        #[config(duration(SECOND, DAY), default = "10s")]
         pub reload_interval: Duration,
     }
 }

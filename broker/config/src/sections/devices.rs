@@ -22,7 +22,7 @@ config_section! {
         pub url: Option<String>,
         /// The MQTT address given to devices, with a host of at most 64 characters. Unset: this node's `alibaba`
         /// listener.
-        #[config(ValueType::OptionalAddress, formerly = "mqtt")]
+        #[config(ValueType::OptionalAddress)]
         pub advertise_mqtt: Option<String>,
         /// Like `http.max_connections`, for this interface.
         #[config(integer(1, 1_000_000), default = "10000")]
@@ -37,20 +37,20 @@ config_section! {
     /// The `[devices]` section: remote calls, automatic replies and firmware upgrades.
     pub struct DevicesSection {
         /// Maximum calls to devices (`POST /api/v1/rrpc`) awaiting a response on one node. Further ones are refused.
-        #[config(integer(1, 1_000_000), default = "10000", formerly = "calls")]
+        #[config(integer(1, 1_000_000), default = "10000")]
         pub max_pending_calls: usize,
         /// Maximum firmware reports from devices waiting to be stored on one node.
-        #[config(integer(1, 1_000_000), default = "16384", formerly = "reports")]
+        #[config(integer(1, 1_000_000), default = "16384")]
         pub max_pending_reports: usize,
         /// Replies as the platform does to posts (`…/post_reply`), time requests (`/ext/ntp/…`) and gateways that log
         /// in other devices. Disable it if your own programs reply.
-        #[config(ValueType::Bool, default = "true", formerly = "replies")]
+        #[config(ValueType::Bool, default = "true")]
         pub auto_reply: bool,
         /// Maximum size of an uploaded firmware image.
-        #[config(size(KIB, 64 * GIB), default = "512MiB", formerly = "firmware_size")]
+        #[config(size(KIB, 64 * GIB), default = "512MiB")]
         pub max_firmware_size: u64,
         /// How long a firmware download URL is valid.
-        #[config(duration(MINUTE, 30 * DAY), default = "24h", formerly = "firmware_url")]
+        #[config(duration(MINUTE, 30 * DAY), default = "24h")]
         pub firmware_url_ttl: Duration,
         /// How long a device may be silent after a firmware notification before its upgrade counts as failed.
         #[config(duration(SECOND, 30 * DAY), default = "1h")]

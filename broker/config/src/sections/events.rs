@@ -13,13 +13,13 @@ config_section! {
     /// The `[events]` section: how lifecycle events are stored and formatted, and the rate limit on refusal events.
     pub struct EventsSection {
         /// Maximum events that each node keeps on disk.
-        #[config(integer(1_000, 1_000_000_000), default = "1000000", formerly = "retention")]
+        #[config(integer(1_000, 1_000_000_000), default = "1000000")]
         pub max_stored: u64,
         /// The number of recent events also kept in memory, so that event streams need no disk access.
-        #[config(integer(1, 100_000_000), default = "2000", formerly = "memory")]
+        #[config(integer(1, 100_000_000), default = "2000")]
         pub cache_size: usize,
         /// Whether an event's `node` is the node's advertised MQTT address or its name.
-        #[config(choice(&["address", "name"]), default = "address", formerly = "node")]
+        #[config(choice(&["address", "name"]), default = "address")]
         pub node_format: EventNodeFormat,
         /// The `source` of CloudEvents, whose last segment is also their `namespaceName`. Unset: `/namespaces/`
         /// followed by the cluster's name.

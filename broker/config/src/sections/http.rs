@@ -50,21 +50,21 @@ config_section! {
         #[config(ValueType::OptionalPath, change = Reload)]
         pub api_keys_file: Option<PathBuf>,
         /// Allows a non-loopback `bind` without any token, which gives everyone who reaches it full access.
-        #[config(ValueType::Bool, default = "false", change = Reload, formerly = "open")]
+        #[config(ValueType::Bool, default = "false", change = Reload)]
         pub allow_unauthenticated: bool,
         /// Lifetime of a sign-in to the live page, and of a token from `/api/v5/login`.
-        #[config(duration(5 * MINUTE, 7 * DAY), default = "8h", change = Reload, formerly = "session")]
+        #[config(duration(5 * MINUTE, 7 * DAY), default = "8h", change = Reload)]
         pub session_ttl: Duration,
         /// Maximum concurrent connections. A further one replaces the connection that has waited longest for a request
         /// or its body, or waits if all are busy.
         #[config(integer(1, 1_000_000), default = "10000")]
         pub max_connections: usize,
         /// Maximum clients that follow the event stream concurrently.
-        #[config(integer(1, 100_000), default = "256", formerly = "max_followers")]
+        #[config(integer(1, 100_000), default = "256")]
         pub max_event_streams: usize,
         /// How long the live page's charts keep 5 s samples, of 64 bytes each. Beyond that, a node keeps one sample per
         /// minute for a day and one per 10 minutes for 30 days, in 400 KiB of disk and memory.
-        #[config(duration(MINUTE, DAY), default = "1h", formerly = "history")]
+        #[config(duration(MINUTE, DAY), default = "1h")]
         pub history_retention: Duration,
         /// The URL of a Grafana with the dashboards in `helm/rollcall/files/dashboards`, which the live page links to.
         #[config(ValueType::OptionalUrl)]
@@ -102,7 +102,7 @@ config_section! {
         #[config(ValueType::OptionalPath)]
         pub key: Option<PathBuf>,
         /// How often these files are checked for changes, which apply to new connections.
-        #[config(duration(SECOND, DAY), default = "10s", formerly = "reload")]
+        #[config(duration(SECOND, DAY), default = "10s")]
         pub reload_interval: Duration,
     }
 }
@@ -131,7 +131,7 @@ config_section! {
         pub scopes: Option<String>,
         /// The ID token claim, a string or a list, that determines the role. Dots select nested claims
         /// (`realm_access.roles`). `email` only counts if the provider has verified it.
-        #[config(ValueType::OptionalText, default = "groups", change = Reload, formerly = "claim")]
+        #[config(ValueType::OptionalText, default = "groups", change = Reload)]
         pub role_claim: Option<String>,
         /// Claim values that grant the rights of `http.token`.
         #[config(ValueType::Texts, change = Reload)]

@@ -102,11 +102,11 @@ config_section! {
         pub tcp_keepalive: Duration,
         /// Maximum packet size, including the fixed header. Of a larger packet, only the header is read. The default is
         /// 256KiB if `inbox.max_bytes` or `cluster.link_window_bytes` is below 2MiB.
-        #[config(size(KIB, MAX_PACKET_BYTES), default = "2MiB", change = Reload, formerly = "max_packet")]
+        #[config(size(KIB, MAX_PACKET_BYTES), default = "2MiB", change = Reload)]
         pub max_packet_size: u64,
         /// Whether a larger PUBLISH disconnects the client, as MQTT requires, or is dropped. If it is dropped, 5.0
         /// clients get 0x97 at QoS 1 and 2, while to 3.x clients it appears accepted.
-        #[config(choice(&["drop", "disconnect"]), default = "disconnect", change = Reload, formerly = "oversize")]
+        #[config(choice(&["drop", "disconnect"]), default = "disconnect", change = Reload)]
         pub oversize_action: OversizeAction,
         /// Maximum QoS of publishes and subscriptions.
         #[config(integer(0, 2), default = "2", change = Reload)]
@@ -134,11 +134,11 @@ config_section! {
         #[config(ValueType::Bool, default = "false")]
         pub queue_subscriptions: bool,
         /// Maximum subscriptions per session.
-        #[config(integer(1, 100_000), default = "50000", change = Reload, formerly = "max_filters")]
+        #[config(integer(1, 100_000), default = "50000", change = Reload)]
         pub max_subscriptions: usize,
         /// Maximum memory of a session's subscriptions on each node. A filter counts as 768 bytes, plus 64 per level
         /// and 2 per byte.
-        #[config(size(KIB, 16 * GIB), default = "64MiB", change = Reload, formerly = "max_filter_bytes")]
+        #[config(size(KIB, 16 * GIB), default = "64MiB", change = Reload)]
         pub max_subscription_bytes: u64,
         /// Maximum levels in a subscription's topic filter.
         #[config(integer(1, 65_535), default = "128", change = Reload)]
@@ -150,16 +150,16 @@ config_section! {
         #[config(COUNT_RATE, default = "unlimited", change = Reload)]
         pub publish_rate: Option<u64>,
         /// Like `publish_rate`, in bytes per second.
-        #[config(BYTE_RATE, default = "unlimited", change = Reload, formerly = "publish_bytes")]
+        #[config(BYTE_RATE, default = "unlimited", change = Reload)]
         pub publish_byte_rate: Option<u64>,
         /// Like `node.publish_rate`, for each client.
         #[config(COUNT_RATE, default = "unlimited", change = Reload)]
         pub client_publish_rate: Option<u64>,
         /// Like `client_publish_rate`, in bytes per second.
-        #[config(BYTE_RATE, default = "unlimited", change = Reload, formerly = "client_publish_bytes")]
+        #[config(BYTE_RATE, default = "unlimited", change = Reload)]
         pub client_publish_byte_rate: Option<u64>,
         /// Whether a client above `client_publish_rate` or `client_publish_byte_rate` is throttled or disconnected.
-        #[config(choice(&["wait", "disconnect"]), default = "wait", change = Reload, formerly = "publish_excess")]
+        #[config(choice(&["wait", "disconnect"]), default = "wait", change = Reload)]
         pub rate_limit_action: RateLimitAction,
         /// TLS 1.2 and 1.3 for `tls` and `wss` listeners. All clients get the same certificate, regardless of SNI.
         #[config(section)]
@@ -232,7 +232,7 @@ config_section! {
         #[config(choice(&["connect", "common_name", "subject"]), default = "connect", change = Reload)]
         pub username_from: UsernameSource,
         /// How often the certificate and key are checked for changes, which apply to new connections.
-        #[config(duration(SECOND, DAY), default = "10s", formerly = "reload")]
+        #[config(duration(SECOND, DAY), default = "10s")]
         pub reload_interval: Duration,
     }
 }

@@ -24,11 +24,11 @@ config_section! {
         #[config(ValueType::OptionalAddress)]
         pub advertise_mqtt: Option<String>,
         /// How often the configuration file, and the files of tokens and keys, are checked for changes and reloaded. `0s`: never.
-        #[config(duration(0, HOUR), default = "0s", formerly = "reload")]
+        #[config(duration(0, HOUR), default = "0s")]
         pub reload_interval: Duration,
         /// Identifies the machine or pod. A removed node that starts with a different value empties its `data_dir`,
         /// exits, and joins as a new node at its next start. Unset: a removed node never rejoins.
-        #[config(ValueType::OptionalName, formerly = "place")]
+        #[config(ValueType::OptionalName)]
         pub host_id: Option<String>,
         /// The node's failure domain. Voters and shard replicas are spread over zones, so with three or more the
         /// cluster survives the loss of any one.
@@ -63,7 +63,7 @@ config_section! {
         #[config(COUNT_RATE, default = "unlimited", change = Reload)]
         pub publish_rate: Option<u64>,
         /// Like `publish_rate`, in bytes per second.
-        #[config(BYTE_RATE, default = "unlimited", change = Reload, formerly = "publish_bytes")]
+        #[config(BYTE_RATE, default = "unlimited", change = Reload)]
         pub publish_byte_rate: Option<u64>,
     }
 }

@@ -32,7 +32,7 @@ config_section! {
         pub topic_alias_maximum: u16,
         /// Maximum topic aliases that the broker assigns, to the first topics sent on a 5.0 connection, if the client
         /// allows as many.
-        #[config(integer(0, 65_535), default = "32", change = Reload, formerly = "topic_aliases_sent")]
+        #[config(integer(0, 65_535), default = "32", change = Reload)]
         pub max_outbound_topic_aliases: u16,
         /// Maximum encoded bytes waiting for a client's socket. Above it, encoding pauses and QoS 0 messages are
         /// dropped. Up to 4MiB more may wait while few clients are slow, and 4MiB more after a payload of 64KiB or more.

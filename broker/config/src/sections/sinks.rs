@@ -22,25 +22,25 @@ config_section! {
         pub timeout: Duration,
         /// The delays before successive retries of an event, with up to 10% jitter added. The last one repeats. Only
         /// that client's later events are held up. All are sent immediately when a failed sink recovers.
-        #[config(ValueType::Durations { min: 1, max: DAY }, default = "10s,30s,1m,5m,10m,30m,1h", formerly = "retry")]
+        #[config(ValueType::Durations { min: 1, max: DAY }, default = "10s,30s,1m,5m,10m,30m,1h")]
         pub retry_delays: Vec<Duration>,
         /// Attempts before an event becomes a dead letter. After status 400 or 413, it does so immediately.
-        #[config(integer(1, 1_000_000), default = "30", formerly = "attempts")]
+        #[config(integer(1, 1_000_000), default = "30")]
         pub max_attempts: u32,
         /// The time after its first attempt at which an event also becomes a dead letter.
-        #[config(duration(SECOND, 365 * DAY), default = "24h", formerly = "expiry")]
+        #[config(duration(SECOND, 365 * DAY), default = "24h")]
         pub max_retry_duration: Duration,
         /// Maximum concurrent requests per sink.
-        #[config(integer(1, 256), default = "16", formerly = "at_once")]
+        #[config(integer(1, 256), default = "16")]
         pub max_concurrent_requests: usize,
         /// Maximum events per request in `batch` mode.
-        #[config(integer(1, 10_000), default = "100", formerly = "batch")]
+        #[config(integer(1, 10_000), default = "100")]
         pub max_batch_size: usize,
         /// Maximum events per sink that are being sent, or wait for a retry or an earlier event of their client.
-        #[config(integer(16, 100_000), default = "4096", formerly = "window")]
+        #[config(integer(16, 100_000), default = "4096")]
         pub max_inflight: usize,
         /// Maximum dead letters per sink. At the limit, events are retried indefinitely instead.
-        #[config(integer(0, 1_000_000), default = "10000", formerly = "dead_letters")]
+        #[config(integer(0, 1_000_000), default = "10000")]
         pub max_dead_letters: usize,
         /// Maximum QoS 1 and 2 messages queued on disk per sink, or `inbox.max_messages` if higher. The default holds
         /// an hour at 275 per second. They count towards `inbox.max_memory`.
@@ -50,13 +50,13 @@ config_section! {
         #[config(size(KIB, TIB), default = "1GiB")]
         pub max_bytes: u64,
         /// The size at which a `file` sink rotates its file.
-        #[config(size(KIB, TIB), default = "100MiB", formerly = "file_size")]
+        #[config(size(KIB, TIB), default = "100MiB")]
         pub max_file_size: u64,
         /// The number of rotated files that are kept.
-        #[config(integer(0, 10_000), default = "10", formerly = "files")]
+        #[config(integer(0, 10_000), default = "10")]
         pub max_files: u32,
         /// How long a consumer of a `pull` sink has to acknowledge an event before it can be received again.
-        #[config(duration(SECOND, DAY), default = "1m", formerly = "lock")]
+        #[config(duration(SECOND, DAY), default = "1m")]
         pub visibility_timeout: Duration,
     }
 }

@@ -26,7 +26,7 @@ config_section! {
         /// Maximum memory for queued and retained messages on one node. Their index counts too, and never spills: 24
         /// bytes per message plus 4 per inbox that holds it, or less if many inboxes share messages. The default is at most
         /// a quarter of `node.max_memory`. Any value is capped at an eighth of the disk.
-        #[config(size(MIB, TIB), default = "256MiB", formerly = "memory")]
+        #[config(size(MIB, TIB), default = "256MiB")]
         pub max_memory: u64,
     }
 }
@@ -91,7 +91,7 @@ config_section! {
         /// Whether a publish that must be stored is refused (0x97) or delayed while space is low. 3.x clients cannot be
         /// notified, and always wait. A QoS 0 message only reaches online subscribers, and with RETAIN clears the
         /// retained message.
-        #[config(choice(&["refuse", "hold"]), default = "refuse", formerly = "when_low")]
+        #[config(choice(&["refuse", "hold"]), default = "refuse")]
         pub low_space_action: LowSpaceAction,
     }
 }

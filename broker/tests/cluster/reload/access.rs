@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::ReloadFixture;
 
-/// Checks that `access.forbidden=drop` accepts a client whose will topic is forbidden.
+/// Checks that `access.deny_action=drop` accepts a client whose will topic is forbidden.
 pub(super) async fn check_forbidden_will_key(fixture: &mut ReloadFixture) {
     let policy = json!({ "effect": "deny", "actions": ["pub"], "resources": ["closed"] });
     assert_eq!(put(&fixture.cluster, "policies/closed", policy).await, StatusCode::CREATED);
@@ -23,9 +23,9 @@ pub(super) async fn check_forbidden_will_key(fixture: &mut ReloadFixture) {
     let options = ClientOptions::v5("with-will").will("closed", b"gone");
     let connack_reason = async || RawClient::try_connect(node, &options).await.expect("no CONNACK received").1.reason;
     assert_eq!(connack_reason().await, ReasonCode::NotAuthorized);
-    fixture.set(&[("access.forbidden", "\"drop\"")]).await;
+    fixture.set(&[("access.deny_action", "\"drop\"")]).await;
     assert_eq!(connack_reason().await, ReasonCode::Success);
-    fixture.unset(&["access.forbidden"]).await;
+    fixture.unset(&["access.deny_action"]).await;
     assert!(delete(&fixture.cluster, "policies/closed").await.is_success());
 }
 

@@ -68,7 +68,7 @@ async fn chain_in_cafile_is_served_and_renewed() {
     }
     let lines = "allow_anonymous true\ncertfile PKI/cert.pem\ncafile PKI/chain.pem\nkeyfile PKI/privkey.pem";
     let (machine, address, _) = import_tls_listener(&pki, lines).await;
-    let _node = machine.start_in_place(&["listeners.tls.tls.reload=1s"]).await;
+    let _node = machine.start_in_place(&["listeners.tls.tls.reload_interval=1s"]).await;
     assert!(can_publish(&pki, address, &[]).await);
 
     pki.issue("next-issuer", "/CN=next issuer", "root", "basicConstraints=critical,CA:TRUE").await;
