@@ -23,10 +23,7 @@ fn main() -> io::Result<()> {
         static_file_source("/icon.svg", "image/svg+xml", "page/icon.svg"),
     ];
     for name in manual::build(&out_dir.join("manual"))? {
-        files.push(static_file_source(&format!("/docs/{name}"), HTML_CONTENT_TYPE, &format!("manual/{name}.html")));
-    }
-    for (alias, name) in manual::ADDRESS_ALIASES {
-        files.push(static_file_source(&format!("/docs/{alias}"), HTML_CONTENT_TYPE, &format!("manual/{name}.html")));
+        files.push(static_file_source(&manual::address(&name), HTML_CONTENT_TYPE, &format!("manual/{name}.html")));
     }
     fs::write(out_dir.join("files.rs"), format!("&[{}]", files.join(",\n")))
 }

@@ -11,33 +11,16 @@ const DOCS_DIR: &str = "../docs";
 const GUIDES_DIR: &str = "guides/";
 const REFERENCE_DIR: &str = "reference/";
 const RUNBOOKS_NAME: &str = "reference/runbooks";
-
-/// Further addresses below `/docs/`, each with the name of its document. Alerts and warnings link to them, and released
-/// versions have served them, so none may be removed.
-pub const ADDRESS_ALIASES: &[(&str, &str)] = &[
-    ("access", "guides/access"),
-    ("capacity", "guides/capacity"),
-    ("database-auth", "guides/database-auth"),
-    ("health", "reference/health"),
-    ("metrics", "reference/metrics"),
-    ("monitoring", "guides/monitoring"),
-    ("operations", "guides/operations"),
-    ("presence", "guides/presence"),
-    ("reasons", "reference/reasons"),
-    ("recovery", "guides/recovery"),
-    ("reference/command-line", "guides/operations"),
-    ("reference/group-metrics", "reference/presence"),
-    ("reference/registered-clients", "reference/policies"),
-    ("runbooks", "reference/runbooks"),
-    ("shared-subscriptions", "guides/shared-subscriptions"),
-];
+/// The guides that nodes serve although the runbooks do not link to them.
+const OTHER_GUIDES: [&str; 2] = ["guides/database-auth", "guides/monitoring"];
 
 /// Writes each document to `dir` as `NAME.html`, and returns their names.
 pub fn build(dir: &Path) -> io::Result<BTreeSet<String>> {
     fs::create_dir_all(dir.join(GUIDES_DIR))?;
     fs::create_dir_all(dir.join(REFERENCE_DIR))?;
     let mut names = linked_documents(RUNBOOKS_NAME)?;
-    names.extend(ADDRESS_ALIASES.iter().map(|&(_, name)| name.to_owned()));
+    names.insert(RUNBOOKS_NAME.to_owned());
+    names.extend(OTHER_GUIDES.map(str::to_owned));
     for guide in names.clone() {
         names.extend(linked_documents(&guide)?.into_iter().filter(|name| name.starts_with(REFERENCE_DIR)));
     }
@@ -45,6 +28,12 @@ pub fn build(dir: &Path) -> io::Result<BTreeSet<String>> {
         fs::write(dir.join(format!("{name}.html")), render_page(name, &read_document(name)?, &names))?;
     }
     Ok(names)
+}
+
+/// Returns the path at which a node serves the document `name`.
+pub fn address(name: &str) -> String {
+    // Alert rules link to the short path.
+    if name == RUNBOOKS_NAME { "/docs/runbooks".to_owned() } else { format!("/docs/{name}") }
 }
 
 fn linked_documents(page: &str) -> io::Result<BTreeSet<String>> {
@@ -86,8 +75,7 @@ fn rewrite_link(page: &str, link: &str, names: &BTreeSet<String>) -> Option<Stri
     }
     let name = link_target(page, link)?;
     let (_, fragment) = link.split_once(".md")?;
-    // The path is absolute, because a page and its alias are in different folders.
-    names.contains(&name).then(|| format!("/docs/{name}{fragment}"))
+    names.contains(&name).then(|| address(&name) + fragment)
 }
 
 /// Renders a Markdown document as an HTML page. Images, and links to documents outside `names`, are reduced to their

@@ -48,11 +48,11 @@ warning_kinds! {
     ShardWithoutMajority: "shard_without_majority", "Too many nodes are down: some clients cannot connect",
         "runbooks#rollcallnoleader", ["NoLeader"];
     NodeRejected: "node_rejected", "A node is kept out by a certificate",
-        "recovery#replace-the-nodes-certificates", ["NodeMissing"];
+        "guides/recovery#replace-the-nodes-certificates", ["NodeMissing"];
     NodeSilent: "node_silent", "One node is down",
         "runbooks#rollcalldown", ["Down", "NodeMissing"];
     NodeStopped: "node_stopped", "One node is out of service",
-        "operations#rolling-restart", ["Down", "NodeMissing"];
+        "guides/operations#rolling-restart", ["Down", "NodeMissing"];
     NoLeader: "no_leader", "A Raft group has no leader: some clients cannot connect",
         "runbooks#rollcallnoleader", ["NoLeader"];
     DiskFailed: "disk_failed", "Serving, but the disk of a node has failed",
@@ -88,7 +88,7 @@ warning_kinds! {
     DeadLetters: "dead_letters", "Serving, but a sink has dead letters",
         "runbooks#rollcalldeadletters", ["DeadLetters"];
     AccessFile: "access_file", "A users or ACL file is not active",
-        "access#when-files-differ", ["NeedsAttention"];
+        "guides/access#when-files-differ", ["NeedsAttention"];
     GroupOffline: "group_offline", "Serving, but a large part of a presence group is offline",
         "runbooks#rollcallgroupoffline", ["GroupOffline"];
     ClientDropping: "client_dropping", "Serving, but a client loses messages",
@@ -140,7 +140,7 @@ warning_kinds! {
     PresenceCut: "presence_cut", "Serving, but presence history was dropped early",
         "runbooks#rollcallpresencecut", ["PresenceCut"];
     PresenceRetention: "presence_retention", "Serving, but the nodes differ in presence.retention",
-        "presence#retention-and-limits", ["NeedsAttention"];
+        "guides/presence#retention-and-limits", ["NeedsAttention"];
     SettingsDiffer: "settings_differ", "Serving, but the settings of the nodes differ",
         "runbooks#settings-differ", ["NeedsAttention"];
     Drift: "drift", "Serving, but the cluster differs from its files",
@@ -148,15 +148,15 @@ warning_kinds! {
     ZoneAtRisk: "zone_at_risk", "Serving, but the loss of one zone would stop clients",
         "runbooks#zones", ["NeedsAttention"];
     PeersMissing: "peers_missing", "Serving, but a node lists no other in cluster.peers",
-        "operations#adding-and-removing-nodes", ["NeedsAttention"];
+        "guides/operations#adding-and-removing-nodes", ["NeedsAttention"];
     OpenListener: "open_listener", "Serving, and open to everybody",
         "runbooks#rollcallneedsattention", ["NeedsAttention"];
     ClientIdUnbound: "client_id_unbound", "Serving, but a policy trusts an id that clients can choose",
-        "access#client-ids", ["NeedsAttention"];
+        "guides/access#client-ids", ["NeedsAttention"];
     NameSpelling: "name_spelling", "Serving, but a device may log in under another spelling of its name",
-        "database-auth#using-your-own-tables", ["NeedsAttention"];
+        "guides/database-auth#using-your-own-tables", ["NeedsAttention"];
     TooFewShards: "too_few_shards", "Serving, but not every node can hold a shard",
-        "capacity#shards", ["NeedsAttention"];
+        "guides/capacity#shards", ["NeedsAttention"];
 }
 
 #[cfg(test)]
