@@ -195,7 +195,6 @@ enum CtlCommand {
         command: access::BlockRuleCommand,
     },
     /// Manage registered clients. For connected ones, see `sessions`
-    #[command(alias = "registered-clients")]
     Clients {
         #[command(subcommand)]
         command: access::ClientCommand,

@@ -22,7 +22,7 @@ pub struct ConnectBenchmark {
     #[arg(long, default_value_t = 1_000)]
     clients: u32,
     /// How many connect at the same time
-    #[arg(long = "concurrency", alias = "at-once", value_name = "NUMBER", default_value_t = 100)]
+    #[arg(long = "concurrency", value_name = "NUMBER", default_value_t = 100)]
     concurrency: usize,
     /// How many clients connect per second, instead of as many as possible
     #[arg(long, value_parser = parse_rate_arg)]
@@ -41,7 +41,7 @@ pub struct TakeoverBenchmark {
     #[arg(long, default_value_t = 1_000)]
     clients: u32,
     /// How many of the first clients connect at the same time
-    #[arg(long = "concurrency", alias = "at-once", value_name = "NUMBER", default_value_t = 100)]
+    #[arg(long = "concurrency", value_name = "NUMBER", default_value_t = 100)]
     concurrency: usize,
 }
 

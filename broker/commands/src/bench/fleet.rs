@@ -55,7 +55,7 @@ pub struct FleetBenchmark {
     #[arg(long)]
     persistent: bool,
     /// How many subscribers connect and subscribe at the same time
-    #[arg(long = "concurrency", alias = "at-once", value_name = "NUMBER", default_value_t = MAX_CONCURRENT_OPERATIONS)]
+    #[arg(long = "concurrency", value_name = "NUMBER", default_value_t = MAX_CONCURRENT_OPERATIONS)]
     concurrency: usize,
     /// How long to publish before latency and CPU time are measured
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration_arg)]

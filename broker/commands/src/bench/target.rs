@@ -28,7 +28,7 @@ pub struct TargetBroker {
     #[arg(long, default_value = "bench", global = true)]
     pub prefix: String,
     /// How long to wait for a response
-    #[arg(long = "timeout", alias = "patience", value_name = "DURATION", default_value = "10s", value_parser = parse_duration_arg, global = true)]
+    #[arg(long = "timeout", value_name = "DURATION", default_value = "10s", value_parser = parse_duration_arg, global = true)]
     pub response_timeout: Duration,
     /// Use TLS, and trust the authorities in this PEM file
     #[arg(long, value_name = "FILE", global = true)]

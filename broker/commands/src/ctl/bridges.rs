@@ -20,7 +20,7 @@ pub(super) enum BridgeCommand {
     Set {
         name: String,
         /// The other broker: mqtt://HOST:PORT, or mqtts:// for TLS
-        #[arg(long, value_name = "URL", alias = "bridge")]
+        #[arg(long, value_name = "URL")]
         remote: String,
         /// What to bridge: a filter, a direction (in, out or both) and a QoS, such as 'sensors/# out 1'. Can be repeated
         #[arg(long, required = true)]

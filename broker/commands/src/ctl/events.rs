@@ -52,7 +52,7 @@ pub(super) struct EventsArgs {
     #[arg(long)]
     client_id: Option<String>,
     /// Only events with this name
-    #[arg(long, alias = "type", value_parser = EVENT_NAMES)]
+    #[arg(long, value_parser = EVENT_NAMES)]
     event: Option<String>,
     /// Only client.disconnected and client.offline events with this reason: see `rollcall ctl reasons`
     #[arg(long, value_parser = disconnect_reasons(), hide_possible_values = true)]

@@ -14,7 +14,7 @@ pub(super) struct SubscriptionsArgs {
     #[arg(long)]
     topic: Option<String>,
     /// Only subscriptions of this client
-    #[arg(long)]
+    #[arg(long, visible_alias = "client")]
     client_id: Option<String>,
     /// Only filters that contain this text
     #[arg(long, value_name = "TEXT")]
