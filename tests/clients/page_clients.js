@@ -20,8 +20,8 @@ const assertFitsPhone = async (name) => {
 }
 
 const searchAndSort = async () => {
-  await page.goto(`${url}/#/sessions?search=pump`)
-  await see('clients by an old link', row('pump-7').filter({ hasText: 'Online' }))
+  await page.goto(`${url}/#/clients?text=pump`)
+  await see('clients by a link', row('pump-7').filter({ hasText: 'Online' }))
   assert.equal(await searchBox().inputValue(), 'pump')
   await searchBox().fill('fleet-north')
   await see('the clients of a user', page.getByText('2 clients', { exact: true }))

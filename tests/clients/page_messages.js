@@ -170,9 +170,9 @@ const useUnderLoad = async (device) => {
 }
 
 const deleteRetained = async () => {
-  await page.goto(`${url}/#/messages?filter=plant/%23`)
+  await page.goto(`${url}/#/retained?filter=plant/%23`)
   await row('plant/camera').locator('summary').click()
-  await see('a retained image, by an old link', row('plant/camera').getByRole('img'))
+  await see('a retained image, by a link', row('plant/camera').getByRole('img'))
   await audit('retained messages')
   await confirm('Delete', row('plant/7/mode'))
   await row('plant/7/mode').waitFor({ state: 'detached' })

@@ -22,7 +22,7 @@ const signInWithProvider = async (name) => {
 }
 
 const workAsAdmin = async () => {
-  await page.goto(`${url}/#/sessions/pump-7`)
+  await page.goto(`${url}/#/clients/pump-7`)
   await see('how to sign in', providerLink)
   await audit('sign-in with a provider')
   await signInWithProvider('ann')

@@ -111,7 +111,7 @@ fn raft_group_status_view(
         last_index: status.last_index.0,
         applied: state.as_ref().map_or(status.applied_index.0, |(index, _)| index.0),
         voters: names(&status.voters),
-        caught_up: Some(names(caught_up)),
+        caught_up: names(caught_up),
         learners: names(&status.learners),
         state_hash: state.map(|(_, hash)| hash),
     }

@@ -43,8 +43,7 @@ pub struct AccessCheckResult {
     pub username: Option<String>,
     /// Whether the check assumed that the client has proved this username. It does unless its connection or its last denial shows
     /// otherwise.
-    #[schema(value_type = bool)]
-    pub authenticated: Option<bool>,
+    pub authenticated: bool,
     /// The IP address that the check assumed. Null if none is known.
     #[schema(value_type = Option<String>)]
     pub ip: Option<IpAddr>,

@@ -62,8 +62,7 @@ pub struct RaftGroupStatusView {
     /// The names of the members that vote.
     pub voters: Vec<String>,
     /// The names of the voters that are up and have just confirmed that they have caught up. Only these count as replicas.
-    #[schema(value_type = Vec<String>)]
-    pub caught_up: Option<Vec<String>>,
+    pub caught_up: Vec<String>,
     /// The names of the non-voting members.
     pub learners: Vec<String>,
     /// A hash of the state at `applied`, in hexadecimal. Nodes that have applied the same entries have the same hash.

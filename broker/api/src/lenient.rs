@@ -57,7 +57,8 @@ fn write_changes(target: &mut Value, before: &Value, after: Value) {
 
 /// Parses a `#[serde(flatten)]` field leniently.
 ///
-/// Serde does not name the fields of a struct that has one. Its other fields must therefore be options, or have defaults.
+/// Serde does not name the fields of a struct that has one. A field that is added to it after a release must therefore
+/// be an option, or have a default.
 pub(crate) fn flattened<'de, D: Deserializer<'de>, T: DeserializeOwned>(deserializer: D) -> Result<T, D::Error> {
     from_value(&Value::deserialize(deserializer)?).map_err(D::Error::custom)
 }
@@ -159,7 +160,6 @@ mod tests {
     use crate::OpenEnum;
     use crate::messages::ReceiptSettings;
     use crate::nodes::{NodeList, NodeStatus};
-    use crate::sessions::SessionDetails;
 
     #[test]
     fn fields_that_an_older_node_lacks_are_empty() {
@@ -168,8 +168,6 @@ mod tests {
             (nodes.stale, nodes.items[0].connections, nodes.items[0].state.known()),
             (false, 0, Some(NodeStatus::Up))
         );
-        let details: SessionDetails = from_value(&json!({ "clientid": "a", "queue": { "dropped": 7 } })).unwrap();
-        assert_eq!((details.session.clientid.as_str(), details.queued, details.queue.unwrap().dropped), ("a", None, 7));
     }
 
     #[test]

@@ -122,8 +122,6 @@ pub struct NodeConfigSettingList {
 #[schema(as = Changes)]
 pub struct NodeReload {
     /// The name of the node.
-    #[serde(default)]
-    #[schema(required = true)]
     pub node: String,
     #[serde(flatten, deserialize_with = "crate::lenient::flattened")]
     #[schema(inline)]

@@ -26,20 +26,13 @@ pub struct FirmwareView {
 /// A firmware campaign and the progress of its devices.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct CampaignView {
-    #[serde(default)]
-    #[schema(required = true)]
     pub name: String,
-    #[serde(default)]
-    #[schema(value_type = CampaignStage, required = true)]
+    #[schema(value_type = CampaignStage)]
     pub state: OpenEnum<CampaignStage>,
     /// When the campaign was created, in milliseconds since the Unix epoch.
-    #[serde(default)]
-    #[schema(required = true)]
     pub created_at: u64,
     #[serde(flatten, deserialize_with = "crate::lenient::flattened")]
     pub campaign: Campaign,
-    #[serde(default)]
-    #[schema(required = true)]
     pub devices: UpgradeCounts,
 }
 

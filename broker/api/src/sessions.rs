@@ -66,31 +66,24 @@ pub struct SessionView {
 pub struct SessionDetails {
     #[serde(flatten, deserialize_with = "crate::lenient::flattened")]
     pub session: SessionView,
-    #[serde(default)]
-    #[schema(required = true)]
     pub subscriptions: Vec<SubscriptionView>,
     /// The QoS 1 and 2 messages that are queued for the client. Null if the session ends with its connection, or if
     /// no node with a replica of the queue responds.
     pub queue: Option<SessionQueueStats>,
     /// The messages that are waiting for the client: those in `queue`, and those in the memory of its connection.
-    #[schema(value_type = u64)]
-    pub queued: Option<u64>,
+    pub queued: u64,
     /// The sum of the counts in `drops`.
-    #[schema(value_type = u64)]
-    pub dropped: Option<u64>,
+    pub dropped: u64,
     /// The dropped messages that were charged to this client id, also on earlier connections, the most frequent cause
     /// first. A node forgets its share when it restarts, or when 10,000 other clients have had drops since. A queue
     /// keeps its own count.
-    #[schema(value_type = Vec<SessionDrop>)]
-    pub drops: Option<Vec<SessionDrop>>,
+    pub drops: Vec<SessionDrop>,
     /// The last publish or subscription of this client id that was denied, also on an earlier connection. A node forgets
     /// it when it restarts, or when 10,000 other clients have been denied since.
     pub last_denial: Option<DenialView>,
     #[serde(flatten, deserialize_with = "crate::lenient::flattened")]
     pub publishes: ClientPublishes,
     /// The nodes that did not respond, and whose share of `drops` is therefore missing.
-    #[serde(default)]
-    #[schema(required = true)]
     pub missing_nodes: Vec<String>,
 }
 
@@ -99,12 +92,8 @@ pub struct SessionDetails {
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct ClientPublishes {
     /// How many of its messages nobody got, because no subscription matched.
-    #[serde(default)]
-    #[schema(required = true)]
     pub unmatched: u64,
     /// The last topics that it has published on, newest first. Empty for viewers.
-    #[serde(default)]
-    #[schema(required = true)]
     pub last_topics: Vec<PublishedTopic>,
     /// The rate limit that slows it down at present, in words. Null if none does.
     pub throttled_by: Option<String>,
@@ -334,16 +323,12 @@ pub struct SubscriptionList {
 /// A subscription with the session that it belongs to.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ListedSubscription {
-    #[serde(default)]
-    #[schema(required = true)]
     pub clientid: String,
     #[serde(flatten, deserialize_with = "crate::lenient::flattened")]
     pub subscription: SubscriptionView,
     /// The name of the group, if this is a shared subscription.
     pub group: Option<String>,
     /// Whether the client is connected.
-    #[serde(default)]
-    #[schema(required = true)]
     pub online: bool,
     /// The name of the node that the client is connected to.
     pub node: Option<String>,

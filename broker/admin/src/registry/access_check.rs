@@ -202,7 +202,7 @@ pub async fn check_access(
         allowed: is_allowed,
         decided_by,
         rule: entry.map(|(section, name)| DecidingRuleRef { section: section.to_owned(), name }),
-        authenticated: Some(is_proven && username.is_some()),
+        authenticated: is_proven && username.is_some(),
         username,
         ip,
         listener,

@@ -374,7 +374,7 @@ impl AdminClient<'_> {
 fn describe_identity(check: &AccessCheckResult) -> String {
     let user = match &check.username {
         None => "anonymous".to_owned(),
-        Some(name) if check.authenticated == Some(false) => {
+        Some(name) if !check.authenticated => {
             format!("anonymous with the unproved username {}", format_value(name))
         }
         Some(name) => format!("the user {}", format_value(name)),
@@ -387,8 +387,7 @@ fn describe_identity(check: &AccessCheckResult) -> String {
         Some(IdentitySource::None) => " (no connection with this client id is on record)",
         None => "",
     };
-    // Earlier versions do not name the listener.
-    let listener = if check.listener.is_empty() { "-".to_owned() } else { format_value(&check.listener) };
+    let listener = format_value(&check.listener);
     let guess = if check.listener_guessed { "; the listener is a guess, so give --listener" } else { "" };
     format!(
         "checked as {user}{address} on the listener {listener}{source}{guess}\n\

@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::client::AdminClient;
 use super::error::CtlError;
 use crate::terminal::{format_value, parse_duration_arg, print_json};
-use files::{Document, REFERENCES_KEY};
+use files::Document;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How many unowned entries of one kind are printed.
@@ -74,9 +74,7 @@ impl AdminClient<'_> {
         let path = if args.schema {
             "document/schema".to_owned()
         } else {
-            // Nodes of version 0.3.0 refuse a parameter that they do not know.
-            let owners = if args.owners { "&owners=true" } else { "" };
-            format!("document?password_hashes={}{owners}", args.password_hashes)
+            format!("document?password_hashes={}&owners={}", args.password_hashes, args.owners)
         };
         let mut document = self.get(&path)?;
         if !args.schema {
@@ -131,8 +129,7 @@ impl AdminClient<'_> {
 
     /// Sends the document, prints any errors with their places, and returns the node's report.
     fn send_document(&self, path: &str, document: &Document, retry_time: Duration) -> Result<Value, CtlError> {
-        let mut body = document.to_json(true)?;
-        let mut has_references = true;
+        let body = document.to_json()?;
         let deadline = Instant::now() + retry_time;
         loop {
             match self.post_document(path, &body) {
@@ -141,13 +138,6 @@ impl AdminClient<'_> {
                 {
                     eprintln!("trying again: {error}");
                     std::thread::sleep(RETRY_INTERVAL);
-                }
-                // The node runs version 0.3.0, and has changed nothing.
-                Err(CtlError::EntriesRefused { errors, .. })
-                    if has_references && errors.iter().any(|error| error.kind == REFERENCES_KEY) =>
-                {
-                    has_references = false;
-                    body = document.to_json(false)?;
                 }
                 Err(CtlError::EntriesRefused { detail, errors }) => {
                     errors.iter().for_each(|error| eprintln!("{}", document.describe(error)));

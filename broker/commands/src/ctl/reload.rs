@@ -25,8 +25,6 @@ impl AdminClient<'_> {
 
 /// Prints each key that a reload found changed, and whether the new value is in effect.
 fn print_reload_result(NodeReload { node, changes, error }: &NodeReload) {
-    // Earlier versions do not name themselves.
-    let node = if node.is_empty() { "the node" } else { node };
     if let Some(error) = error {
         return println!("{node} has refused its configuration: {error}");
     }

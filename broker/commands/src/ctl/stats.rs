@@ -10,7 +10,7 @@ const DISCONNECTED_LABEL: &str = "Disconnected sessions";
 
 /// Returns the label and the formatted value of each total.
 ///
-/// Without `stats`, because the node is too old to have that route, only the numbers of clients are returned.
+/// Without `stats`, which the node may be unable to collect, only the numbers of clients are returned.
 pub(crate) fn cluster_totals(
     stats: Option<&ClusterTotals>,
     cluster: &ClusterStatusView,
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn older_node_has_only_the_numbers_of_clients() {
+    fn totals_without_stats_are_the_numbers_of_clients() {
         let totals = cluster_totals(None, &from_value(&json!({ "connections": 3, "sessions": 4 })).unwrap());
         assert_eq!(totals, [("Online", "3".to_owned()), ("Disconnected sessions", "1".to_owned())]);
     }

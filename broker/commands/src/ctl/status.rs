@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 impl AdminClient<'_> {
     pub(super) fn show_status(&self) -> Result<(), CtlError> {
         let mut response = self.get_cluster_status("cluster")?;
-        // The status is shown without the totals if the node is too old to have them, or cannot collect them now.
+        // The status is shown without the totals if the node cannot collect them now.
         let stats_response = self.get("stats");
         append_fields(&mut response, json!({ "stats": stats_response.as_ref().ok() }));
         let stats = stats_response.and_then(|json| self.parse::<ClusterTotals>(&json));
@@ -211,11 +211,10 @@ impl AdminClient<'_> {
         if let Some(node) = nodes.iter().find(|node| node.leaving) {
             return Ok(Some(format!("{} is leaving the cluster", format_value(&node.name))));
         }
-        // Older versions do not say which voters have caught up.
-        let count = |group: &RaftGroupStatusView| group.caught_up.as_ref().unwrap_or(&group.voters).len();
-        let under_replicated = cluster.groups.iter().find(|group| count(group) < replicas);
+        let under_replicated = cluster.groups.iter().find(|group| group.caught_up.len() < replicas);
         Ok(under_replicated.map(|group| {
-            format!("{} has {} of {replicas} replicas that have caught up", format_value(&group.group), count(group))
+            let count = group.caught_up.len();
+            format!("{} has {count} of {replicas} replicas that have caught up", format_value(&group.group))
         }))
     }
 }
@@ -240,8 +239,7 @@ fn print_status(cluster: ClusterStatusView, stats: Option<&ClusterTotals>) {
     if !cluster.stale {
         print_groups(cluster.groups);
     }
-    // Older nodes do not report their memory.
-    if let Some(stats) = stats.filter(|stats| !stats.memory.is_empty()) {
+    if let Some(stats) = stats {
         print_memory(&stats.memory);
     }
 }
@@ -252,7 +250,7 @@ fn warning_line(warning: &ClusterWarningView) -> String {
     format!("WARNING{since}: {}", format_value(&warning.text))
 }
 
-/// Returns the one-sentence health summary. `None` for nodes of earlier versions, which have no summary.
+/// Returns the one-sentence health summary. `None` if the cluster's status could not be fetched.
 pub(crate) fn condition_summary(cluster: &ClusterStatusView) -> Option<String> {
     let health = &cluster.health;
     let since = health.since.map(|since| format!(", since {}", format_time(since))).unwrap_or_default();

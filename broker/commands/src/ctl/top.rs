@@ -56,7 +56,7 @@ struct ClusterSnapshot {
     nodes: NodeList,
     activity: NodeLoadHistoryList,
     events: EventPage<EventSummary>,
-    /// `None` if the node is too old to have the totals, or cannot collect them now.
+    /// `None` if the node cannot collect the totals now.
     stats: Option<ClusterTotals>,
     /// The clients and the topics with the most messages.
     traffic_rankings: [FetchedRanking; 2],

@@ -165,7 +165,6 @@ impl AdminClient<'_> {
     }
 
     fn list_never_connected_users(&self) -> Result<(), CtlError> {
-        // An older node refuses the parameter, and so never returns all users instead.
         let users: Vec<MqttUserView> = self.collect_items("users", "&never_connected=true")?;
         let mut columns = Vec::from(columns!(MqttUserView: username));
         if users.iter().any(|user| user.tenant.is_some()) {

@@ -124,12 +124,7 @@ const loadActivity = async (span: Span, known: Activity | undefined, signal: Abo
   const since = medianLatestTime(items) - span.ms
   const findKnown = (update: NodeActivity) =>
     isIncremental || !update.answers ? knownNodes.find(({ node }) => node === update.node) : undefined
-  // Behind a load balancer, a node of an earlier version may answer without the newer fields.
-  const complete = (update: NodeActivity) => {
-    const zeros = update.at.map(() => 0)
-    return { ...Object.fromEntries(SAMPLE_FIELDS.map((field) => [field, zeros])), ...update }
-  }
-  const updated = items.map((update) => appendSamples(findKnown(update), complete(update), since))
+  const updated = items.map((update) => appendSamples(findKnown(update), update, since))
   // A node that is down is missing from the response, but its history stays on the charts.
   const missing = knownNodes
     .filter(({ node }) => !items.some((update) => update.node === node))

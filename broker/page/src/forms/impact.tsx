@@ -17,7 +17,7 @@ const PATHS_WITH_DRY_RUN = [
 ]
 const MAX_UNCONFIRMED_DISCONNECTS = 10
 
-/** `unknown` if the node is too old for a dry run, or if the entry does not fit into a URL. */
+/** `unknown` if the entry does not fit into a URL. */
 export type Impact = GetResponse<'access/dry-run'> | 'unknown'
 
 /** Previews saving `body`, or deleting the entry if there is no body. Returns `undefined` for resources that disconnect nobody. */
@@ -26,7 +26,7 @@ export const previewImpact = async (path: string, name: string, body?: FormValue
   // Any change of a user disconnects all its clients, and its password must not appear in a URL.
   const entry = path === 'users' ? undefined : JSON.stringify(body)
   return get('access/dry-run', { section: path, name, entry }).catch((cause) => {
-    if (hasStatus(cause, 404, 414, 431)) return 'unknown'
+    if (hasStatus(cause, 414, 431)) return 'unknown'
     throw cause
   })
 }

@@ -73,10 +73,8 @@ const describeTolerance = ({ tolerated_failures: count }: Cluster['health']) => 
 }
 
 export const WarningsCard = ({ cluster: { warnings, health, missing_nodes } }: { cluster: Cluster }) => {
-  // Behind a load balancer, a node of an earlier version may answer without this field.
-  const incomplete = missing_nodes?.length
-    ? `The health is incomplete: no report from ${missing_nodes.join(', ')}.`
-    : ''
+  const incomplete =
+    missing_nodes.length > 0 ? `The health is incomplete: no report from ${missing_nodes.join(', ')}.` : ''
   if (warnings.length === 0) {
     if (health.state !== 'serving') return <Alert tone="bad">{health.text}.</Alert>
     if (incomplete) return <Alert tone="warning">{incomplete}</Alert>

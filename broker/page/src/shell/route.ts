@@ -19,19 +19,12 @@ const decodeItem = (text: string) => {
   }
 }
 
-/** Maps the routes of earlier versions to today's views. */
-const currentViewName = (view: string, parameters: URLSearchParams) => {
-  if (view === 'sessions') return 'clients'
-  if (view === 'messages' && parameters.has('filter')) return 'retained'
-  return view
-}
-
 const parseRoute = (visit: number): Route => {
   const [path, query] = location.hash.replace(/^#\/?/, '').split('?')
   const [view, ...rest] = path.split('/')
   const parameters = new URLSearchParams(query)
   const item = rest.length === 0 ? undefined : decodeItem(rest.join('/'))
-  return { view: currentViewName(view, parameters), item, parameters, visit }
+  return { view, item, parameters, visit }
 }
 
 export const useRoute = () => {

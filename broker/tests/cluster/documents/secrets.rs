@@ -75,7 +75,7 @@ async fn path_of_a_url_that_is_given_by_reference_is_hidden_and_still_called() {
     shown += &ctl(&cluster, "apply -f -", &document.to_string(), 0).await;
     ctl(&cluster, "diff -f -", &document.to_string(), 0).await;
 
-    // As an older `rollcall ctl` sends it, which does not say where the URL came from.
+    // As a client of the API sends it that does not say where the URL came from.
     let resolved = json!({ "sinks": { "hook": { "type": "webhook", "url": format!("http://{server}/hush") } } });
     assert_eq!(changes_of(&cluster, "", &resolved).await, [""; 0]);
     // As the live page does when an operator edits a sink.

@@ -22,7 +22,7 @@ pub(super) const MAX_DOCUMENT_MIB: usize = 8;
 /// The limit of all files together. Their text is kept, to find the lines for messages.
 const MAX_SOURCE_MIB: usize = 64;
 /// The top-level key under which a node gets the references that were resolved.
-pub(super) const REFERENCES_KEY: &str = "$references";
+const REFERENCES_KEY: &str = "$references";
 const MAX_NESTING: usize = 32;
 const MAX_ALIASES: usize = 100_000;
 const MAX_FILES: usize = 50_000;
@@ -131,12 +131,12 @@ impl Document {
         Ok(())
     }
 
-    /// Returns the body of a request. Nodes of version 0.3.0 refuse one `with_references`.
-    pub fn to_json(&self, with_references: bool) -> Result<String, DocumentError> {
+    /// Returns the body of a request.
+    pub fn to_json(&self) -> Result<String, DocumentError> {
         let mut body: BTreeMap<&str, _> = self.entries.iter().map(|(kind, entries)| (kind.as_str(), entries)).collect();
         // Serializing JSON values cannot fail.
         check_size(serde_json::to_string(&body).unwrap_or_default().len())?;
-        if with_references && !self.references.is_empty() {
+        if !self.references.is_empty() {
             body.insert(REFERENCES_KEY, &self.references);
         }
         Ok(serde_json::to_string(&body).unwrap_or_default())

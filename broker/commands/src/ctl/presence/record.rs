@@ -30,10 +30,6 @@ impl AdminClient<'_> {
         {
             record.detail = self.find_disconnect_detail(&record.clientid, since, record.reason.as_deref());
         }
-        // Nodes of earlier versions keep no detail with a refusal.
-        if let Some(refusal) = record.last_refusal.as_mut().filter(|refusal| refusal.detail.is_none()) {
-            refusal.detail = self.find_disconnect_detail(&record.clientid, refusal.at, Some(&refusal.reason));
-        }
         if at.is_none() {
             self.name_address_rule(client_id, record.peername.as_deref(), &mut record.detail);
             if let Some(refusal) = &mut record.last_refusal {

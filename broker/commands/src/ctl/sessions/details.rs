@@ -56,7 +56,7 @@ impl AdminClient<'_> {
         }
         self.print_json_or(&json, || {
             let fields = session_fields(&details, connection.as_ref());
-            print!("{}{}", format_labeled(&fields), describe_session_drops(&details));
+            print!("{}{}", format_labeled(&fields), describe_drops(&details.drops));
             print_items(&details.subscriptions, &columns!(SubscriptionView: filter, qos));
             print_last_topics(&details.publishes);
         });
@@ -90,10 +90,6 @@ fn session_fields(details: &SessionDetails, connection: Option<&ClientConnection
     };
     let expiry = session.session_expiry.map_or_else(|| "never".to_owned(), |seconds| format!("{seconds}s"));
     let certificate = connection.and_then(|connection| connection.certificate.as_ref());
-    // Earlier versions lack `queued` and `dropped`, and have only the `queue` of a persistent session.
-    let queue = details.queue.as_ref();
-    let queued = details.queued.map(|count| count.to_string());
-    let dropped = details.dropped.or(queue.map(|queue| queue.dropped));
     let fields = [
         ("Client ID", Some(format_value(&session.clientid))),
         ("Status", Some(super::online_status(session.online).to_owned())),
@@ -114,8 +110,8 @@ fn session_fields(details: &SessionDetails, connection: Option<&ClientConnection
         ("Subscriptions", Some(session.subscription_count.to_string())),
         ("Messages in", connection.map(|connection| counter(connection.received.messages, connection.received.bytes))),
         ("Messages out", connection.map(|connection| counter(connection.sent.messages, connection.sent.bytes))),
-        ("Queued", queued.or_else(|| queue.map(|queue| counter(queue.messages as u64, queue.bytes)))),
-        ("Dropped", dropped.map(|count| count.to_string())),
+        ("Queued", Some(details.queued.to_string())),
+        ("Dropped", Some(details.dropped.to_string())),
         ("Unmatched", (details.publishes.unmatched > 0).then(|| details.publishes.unmatched.to_string())),
         ("Throttled by", details.publishes.throttled_by.as_ref().map(format_value)),
         ("Last denial", details.last_denial.as_ref().map(describe_denial)),
@@ -138,21 +134,9 @@ fn describe_drops(drops: &[SessionDrop]) -> String {
         let time = last_at.map(|time| format!(", last at {}", format_time(time))).unwrap_or_default();
         lines.push(format!("\n{count} dropped: {}{time}\n", format_value(reason)));
         lines.push(format!("  cause: {}\n", format_value(cause).replace('`', "")));
-        lines.extend(setting.as_deref().map(setting_line));
+        lines.extend(setting.as_deref().map(|setting| format!("  setting: {}\n", format_value(setting))));
     }
     lines.concat()
-}
-
-/// Like [`describe_drops`], but earlier versions only name the setting to change.
-fn describe_session_drops(details: &SessionDetails) -> String {
-    match &details.drops {
-        Some(drops) => describe_drops(drops),
-        None => details.queue.as_ref().and_then(|queue| queue.raise.as_deref()).map(setting_line).unwrap_or_default(),
-    }
-}
-
-fn setting_line(setting: &str) -> String {
-    format!("  setting: {}\n", format_value(setting))
 }
 
 #[cfg(test)]
@@ -163,20 +147,10 @@ mod tests {
 
     #[test]
     fn drops_are_shown_with_cause_and_setting() {
-        let session = json!({ "drops": [
-            { "reason": "inbox_full", "count": 7, "last_at": null, "cause": "It is full.", "setting": "inbox.max_bytes" },
-        ] });
+        let drop = json!({ "reason": "inbox_full", "count": 7, "cause": "It is full.", "setting": "inbox.max_bytes" });
         assert_eq!(
-            describe_session_drops(&from_value(&session).unwrap()),
+            describe_drops(&[from_value(&drop).unwrap()]),
             "\n7 dropped: inbox_full\n  cause: It is full.\n  setting: inbox.max_bytes\n"
         );
-    }
-
-    #[test]
-    fn older_node_reports_the_drops_of_the_queue() {
-        let session = json!({ "queue": { "messages": 2, "bytes": 9, "dropped": 7, "raise": "inbox.max_messages" } });
-        let session = from_value(&session).unwrap();
-        assert!(session_fields(&session, None).contains(&("Dropped", "7".to_owned())));
-        assert_eq!(describe_session_drops(&session), "  setting: inbox.max_messages\n");
     }
 }

@@ -181,7 +181,6 @@ fn draw_ranking(ranking: &FetchedRanking, frame: &mut Frame<'_>, area: Rect) {
         }
         Ok(_) => "none".to_owned(),
         Err(CtlError::Refused { status: 403, .. }) => "needs the operator role".to_owned(),
-        Err(CtlError::Refused { status: 404, .. }) => "needs a newer version on the node".to_owned(),
         Err(error) => error.to_string(),
     };
     frame.render_widget(Paragraph::new(placeholder.dim()).block(block), area);

@@ -89,9 +89,7 @@ const NoClients = () => (
 
 export const ClientListView = ({ parameters }: { parameters: URLSearchParams }) => {
   const cluster = useCluster()
-  // Links of earlier versions have `search` instead of `text`.
-  const initial = new URLSearchParams({ text: parameters.get('search') ?? '', ...Object.fromEntries(parameters) })
-  const [state, update] = useUrlFilters('#/clients', URL_PARAMETERS, initial)
+  const [state, update] = useUrlFilters('#/clients', URL_PARAMETERS, parameters)
   const tenant = useTenant()
   const { sort, descending, ...filters } = { ...state, tenant }
   const order = { sort: sort || DEFAULT_SORT, descending: descending === 'true' }

@@ -29,9 +29,8 @@ const COLUMNS: Column<Publishes['last_topics'][number]>[] = [
   { header: 'Published', desktopOnly: true, cell: ({ at }) => <Time at={at} /> },
 ]
 
-/** Behind a load balancer, a node of an earlier version may answer without these fields. */
-export const PublishedTopics = ({ publishes }: { publishes: Partial<Publishes> }) => {
-  const { last_topics: topics = [], unmatched = 0, throttled_by: limit } = publishes
+export const PublishedTopics = ({ publishes }: { publishes: Publishes }) => {
+  const { last_topics: topics, unmatched, throttled_by: limit } = publishes
   const subtitle = unmatched > 0 ? `No subscription matched ${formatCount(unmatched, 'message')}.` : undefined
   return (
     <>

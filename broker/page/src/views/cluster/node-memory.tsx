@@ -7,8 +7,7 @@ const MEMORY_POLL_INTERVAL_MS = 5_000
 
 export const NodeMemory = ({ name }: { name: string }) => {
   const { data } = useApi('stats', {}, { intervalMs: MEMORY_POLL_INTERVAL_MS })
-  // Behind a load balancer, an older node may answer.
-  const memory = data?.memory?.find((item) => item.node === name)
+  const memory = data?.memory.find((item) => item.node === name)
   if (!memory) return null
   const subtitle = `${formatBytes(memory.used)} of ${formatBytes(memory.limit)}, without the program's code`
   return (
