@@ -170,7 +170,7 @@ fn display_redacted(value_type: ValueType, raw: &RawValue) -> String {
     }
 }
 
-/// Builds the error for a name that is not a key, with the most similar key or else the keys of its section.
+/// Builds the error for a name that is not a key, with the most similar key of its section, or else all of that section's keys.
 fn unknown_key_error(settings: &SettingsByName, name: String, origin: ValueOrigin) -> ConfigError {
     let keys_in = |section: &str| -> Vec<String> {
         let prefix = format!("{section}.");
@@ -181,9 +181,16 @@ fn unknown_key_error(settings: &SettingsByName, name: String, origin: ValueOrigi
         return ConfigError::NotAKey { key: name, origin, children };
     }
     let (section, leaf) = name.rsplit_once('.').unwrap_or(("", &name));
+    let siblings = keys_in(section);
+    // The section's name is left out of the comparison, because it would make all of its keys seem similar.
+    let leaves = siblings.iter().map(|key| &key[section.len() + 1..]);
+    if let Some(similar) = closest_match(leaf, leaves) {
+        let nearest = Some(format!("{section}.{similar}"));
+        return ConfigError::UnknownKey { key: name, origin, nearest, siblings: Vec::new() };
+    }
+    let similar_name = closest_match(&name, settings.keys().map(String::as_str)).filter(|_| siblings.is_empty());
     let same_leaf = || settings.keys().find(|key| key.rsplit('.').next() == Some(leaf)).cloned();
-    let nearest = closest_match(&name, settings.keys().map(String::as_str)).or_else(same_leaf);
-    let siblings = if nearest.is_some() { Vec::new() } else { keys_in(section) };
+    let nearest = similar_name.or_else(same_leaf);
     ConfigError::UnknownKey { key: name, origin, nearest, siblings }
 }
 

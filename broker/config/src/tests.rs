@@ -156,6 +156,12 @@ fn unknown_key_error_suggests_nearest_key() {
     assert!(text.ends_with("did you mean cluster.lease?"), "{text}");
     let text = load_error_text(&["drain.zzz=7s"]);
     assert_eq!(text, "unknown key drain.zzz (--set) Allowed here: drain.rate, drain.timeout");
+    let text = load_error_text(&["clutser.lease=7s"]);
+    assert!(text.ends_with("did you mean cluster.lease?"), "{text}");
+    let text = load_error_text(&["drain.lease=7s"]);
+    assert!(text.ends_with("did you mean cluster.lease? Allowed here: drain.rate, drain.timeout"), "{text}");
+    let text = load_error_text(&["http.open=true"]);
+    assert!(!text.contains("did you mean") && text.contains("http.allow_unauthenticated"), "{text}");
 }
 
 #[test]
