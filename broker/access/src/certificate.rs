@@ -141,6 +141,8 @@ pub struct PeerCertificate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OcspResponder {
     pub url: String,
+    /// The certificate to ask about, as DER.
+    pub certificate: Vec<u8>,
     /// The issuer's certificate as DER, if the client sent it.
     pub issuer: Option<Vec<u8>>,
 }
@@ -279,7 +281,7 @@ fn find_ocsp_responder(
     // The client chooses what it sends, so a matching name alone would let it choose the key that signs the response.
     let is_issuer = |issuer: &&CertificateDer<'_>| parse(issuer).is_ok_and(|issuer| is_signed_by(der, &issuer));
     let issuer = issuers.iter().take(MAX_INTERMEDIATES).find(is_issuer).map(|der| der.to_vec());
-    Some(Box::new(OcspResponder { url, issuer }))
+    Some(Box::new(OcspResponder { url, certificate: der.to_vec(), issuer }))
 }
 
 fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<(&'static str, String)> {
