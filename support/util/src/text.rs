@@ -4,28 +4,25 @@ use std::borrow::Cow;
 use std::io;
 use std::path::Path;
 
-/// A file is neither UTF-8 nor UTF-16.
+/// A file is not UTF-8, and not UTF-16 with a byte order mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is neither UTF-8 nor UTF-16 text: save it as UTF-8 (in Excel, \"CSV UTF-8\")")]
+#[error(
+    "this is neither UTF-8 nor UTF-16 with a byte order mark (BOM), or it has NUL characters: save it as UTF-8 text \
+     (in Excel, \"CSV UTF-8\")"
+)]
 pub struct TextEncodingError;
 
-/// Decodes UTF-8 or UTF-16 (which Windows calls Unicode), with or without a byte order mark. Classic Mac line endings
-/// are converted.
+/// Decodes UTF-8, or the UTF-16 that a byte order mark announces. Classic Mac line endings are converted.
 ///
 /// # Errors
 /// [`TextEncodingError`] if the bytes are in neither encoding.
 pub fn decode(bytes: &[u8]) -> Result<String, TextEncodingError> {
-    let text = match bytes {
-        [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
-        // Text never starts with NUL or has one as its second byte, unless it is UTF-16.
-        [first, 0, ..] if *first != 0 => decode_utf16(bytes, u16::from_le_bytes),
-        [0, second, ..] if *second != 0 => decode_utf16(bytes, u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
-        _ => String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let text = text.ok_or(TextEncodingError)?;
-    Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    // Text has no NUL. Without this check, unmarked UTF-16 would pass as UTF-8.
+    if is_malformed || text.contains('\0') {
+        return Err(TextEncodingError);
+    }
+    Ok(if text.contains('\n') { text.into_owned() } else { text.replace('\r', "\n") })
 }
 
 /// Reads a text file, in any encoding that [`decode`] accepts.
@@ -77,12 +74,6 @@ pub fn escape_controls_in_json(json: &str) -> Cow<'_, str> {
     json.chars().map(escape).collect()
 }
 
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let (units, rest) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = units.iter().copied().map(unit).collect();
-    String::from_utf16(&units).ok().filter(|_| rest.is_empty())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -99,8 +90,6 @@ mod tests {
             marked(&[0xEF, 0xBB, 0xBF], text.as_bytes()),
             marked(&[0xFF, 0xFE], &little),
             marked(&[0xFE, 0xFF], &big),
-            little.clone(),
-            big.clone(),
         ] {
             assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:?}");
         }
@@ -116,7 +105,9 @@ mod tests {
 
     #[test]
     fn invalid_encoding_is_rejected() {
-        for bytes in [&b"Mot\xF6r"[..], &[0xFF, 0xFE, 0x61], &[0xFF, 0xFE, 0x00, 0xD8]] {
+        let windows_1252 = &b"Mot\xF6r"[..];
+        let utf32 = b"\xFF\xFE\0\0a\0\0\0";
+        for bytes in [windows_1252, b"a\0b\0", b"\0a\0b", utf32, b"\xFF\xFEa", b"\xFF\xFE\0\xD8"] {
             assert_eq!(decode(bytes), Err(TextEncodingError), "{bytes:?}");
         }
     }
