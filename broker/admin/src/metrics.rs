@@ -196,4 +196,14 @@ mod tests {
         let resident = page.lines().find_map(|line| line.strip_prefix("process_resident_memory_bytes ")).unwrap();
         assert!(resident.parse::<f64>().unwrap() > 1e6, "{resident}");
     }
+
+    #[test]
+    fn standard_process_metrics_have_values() {
+        let page = render_scrape_time_metrics(None, 0);
+        assert!(page.contains("# TYPE process_cpu_seconds_total counter\nprocess_cpu_seconds_total "), "{page}");
+        for name in ["virtual_memory_bytes", "open_fds", "max_fds", "threads", "start_time_seconds"] {
+            let value = page.lines().find_map(|line| line.strip_prefix(&format!("process_{name} "))).expect(name);
+            assert!(value.parse::<f64>().unwrap() >= 1.0, "{name}: {value}");
+        }
+    }
 }

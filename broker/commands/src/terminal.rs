@@ -1,6 +1,7 @@
 //! Terminal helpers that all commands share: duration arguments, tables, and progress bars.
 
 use std::fmt;
+use std::io::Write as _;
 use std::time::Duration;
 
 use chrono::{DateTime, Local};
@@ -9,6 +10,7 @@ use rollcall_config::parse_duration;
 use rollcall_util::text::{escape_controls, escape_controls_in_json};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
+use tabwriter::TabWriter;
 
 /// A command-line argument is not a duration.
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +91,7 @@ impl TextTable {
 
     /// Adds a row, which must have one cell per column.
     pub fn push_row(&mut self, cells: Vec<String>) {
-        self.rows.push(cells);
+        self.rows.push(cells.iter().map(|cell| escape_controls(cell)).collect());
     }
 }
 
@@ -176,14 +178,19 @@ fn format_json(value: &Value) -> String {
 
 impl fmt::Display for TextTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let width = |column: usize| {
-            let lengths = self.rows.iter().map(|row| row[column].chars().count());
-            lengths.filter(|length| *length <= MAX_COLUMN_WIDTH).max().unwrap_or(0)
-        };
-        let widths: Vec<usize> = (0..self.rows[0].len()).map(width).collect();
+        let is_too_wide = |cell: &String| cell.chars().count() > MAX_COLUMN_WIDTH;
+        let mut writer = TabWriter::new(Vec::new()).minwidth(0).padding(2);
         for row in &self.rows {
-            let line: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
-            writeln!(f, "{}", line.join("  ").trim_end())?;
+            let cells: Vec<&str> = row.iter().map(|cell| if is_too_wide(cell) { "" } else { cell.as_str() }).collect();
+            writeln!(writer, "{}", cells.join("\t")).map_err(|_| fmt::Error)?;
+        }
+        let aligned = writer.into_inner().map_err(|_| fmt::Error)?;
+        for (row, line) in self.rows.iter().zip(String::from_utf8_lossy(&aligned).lines()) {
+            if row.iter().any(is_too_wide) {
+                writeln!(f, "{}", row.join("  ").trim_end())?;
+            } else {
+                writeln!(f, "{}", line.trim_end())?;
+            }
         }
         Ok(())
     }
@@ -239,7 +246,18 @@ mod tests {
     fn very_long_cell_does_not_widen_its_column() {
         let mut table = TextTable::new(&["username", "online"]);
         table.push_row(vec![format_value(&"\u{1}".repeat(14_000)), "true".to_owned()]);
-        assert!(table.to_string().starts_with("USERNAME  ONLINE\n"));
+        table.push_row(vec!["eve".to_owned(), "false".to_owned()]);
+        let expected = format!("USERNAME  ONLINE\n{}  true\neve       false\n", "\\u{1}".repeat(14_000));
+        assert_eq!(table.to_string(), expected);
+    }
+
+    #[test]
+    fn wide_characters_tabs_and_empty_cells_keep_columns_aligned() {
+        let mut table = TextTable::new(&["name", "node"]);
+        for name in ["水泵一", "a\tb", ""] {
+            table.push_row(vec![name.to_owned(), "n1".to_owned()]);
+        }
+        assert_eq!(table.to_string(), "NAME    NODE\n水泵一  n1\na\\tb    n1\n        n1\n");
     }
 
     #[test]

@@ -7,31 +7,35 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use mimalloc::MiMalloc;
-use rollcall_platform::{open_descriptors, process_cpu_time, process_status};
 use serde_json::Value;
 
 use super::exposition::MetricsText;
 use super::table;
 
+/// What `metrics_process` reports for a resource without a limit.
+const UNLIMITED: u64 = 0;
+
 /// Appends the process metrics to `page`, omitting those that cannot be read.
 pub fn collect(page: &mut MetricsText) {
-    page.add(&table::PROCESS_CPU, process_cpu_time().as_secs_f64());
-    page.add(&table::PROCESS_START, *START_TIME_SECS);
-    let status = process_status();
+    let process = metrics_process::collector::collect();
+    if let Some(seconds) = process.cpu_seconds_total {
+        page.add(&table::PROCESS_CPU, seconds);
+    }
     let reported = [
-        (&table::PROCESS_RESIDENT, status.resident_bytes),
-        (&table::PROCESS_VIRTUAL, status.virtual_bytes),
-        (&table::PROCESS_THREADS, status.threads),
+        (&table::PROCESS_START, process.start_time_seconds),
+        (&table::PROCESS_RESIDENT, process.resident_memory_bytes),
+        (&table::PROCESS_VIRTUAL, process.virtual_memory_bytes),
+        (&table::PROCESS_THREADS, process.threads),
+        (&table::PROCESS_FDS, process.open_fds),
     ];
     for (metric, value) in reported {
         if let Some(value) = value {
             page.add(metric, value as f64);
         }
     }
-    if let Some(open) = open_descriptors() {
-        page.add(&table::PROCESS_FDS, open as f64);
+    if let Some(limit) = process.max_fds {
+        page.add(&table::PROCESS_MAX_FDS, if limit == UNLIMITED { f64::INFINITY } else { limit as f64 });
     }
-    page.add(&table::PROCESS_MAX_FDS, open_file_limit().map_or(f64::INFINITY, |max_fds| max_fds as f64));
     if let Some((committed, peak)) = allocator_stats() {
         page.add(&table::ALLOCATOR_COMMITTED, committed as f64);
         page.add(&table::ALLOCATOR_PEAK, peak as f64);
@@ -40,11 +44,8 @@ pub fn collect(page: &mut MetricsText) {
 
 /// Returns the number of open file descriptors and their limit, if both are known.
 pub fn open_files_and_limit() -> Option<(u64, u64)> {
-    open_descriptors().zip(open_file_limit())
-}
-
-fn open_file_limit() -> Option<u64> {
-    rustix::process::getrlimit(rustix::process::Resource::Nofile).current
+    let process = metrics_process::collector::collect();
+    process.open_fds.zip(process.max_fds.filter(|limit| *limit != UNLIMITED))
 }
 
 /// The start time of the process, in seconds since the Unix epoch. It is set on first use, which `init_metrics` forces

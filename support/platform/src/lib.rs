@@ -19,18 +19,16 @@ use linux as selected;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 use portable as selected;
 pub use selected::{
-    WriteWatcher, boot_id, drop_cached_pages, has_peer_closed, limit_unsent_bytes, memory_limit_bytes,
-    open_descriptors, preallocate, process_status, send_queue_bytes, set_stall_timeout, time_since_last_data,
+    WriteWatcher, boot_id, drop_cached_pages, has_peer_closed, limit_unsent_bytes, memory_limit_bytes, preallocate,
+    process_status, send_queue_bytes, set_stall_timeout, time_since_last_data,
 };
 
-/// Memory and threads of this process. A value is `None` where the system does not report it.
+/// The memory of this process. A value is `None` where the system does not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProcessStatus {
     pub resident_bytes: Option<u64>,
     /// The resident memory without the pages of files, which the kernel can take back.
     pub anonymous_bytes: Option<u64>,
-    pub virtual_bytes: Option<u64>,
-    pub threads: Option<u64>,
 }
 
 /// Returns the time since the machine booted. This clock never jumps, and keeps counting while the machine is

@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -47,14 +46,12 @@ pub fn drop_cached_pages(file: &File) {
     let _ = fadvise(file, 0, None, Advice::DontNeed);
 }
 
-/// Memory and threads of this process, from `/proc/self/status`.
+/// The memory of this process, from `/proc/self/status`.
 pub fn process_status() -> ProcessStatus {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     ProcessStatus {
         resident_bytes: status_field(&status, "VmRSS").map(|kib| kib << 10),
         anonymous_bytes: status_field(&status, "RssAnon").map(|kib| kib << 10),
-        virtual_bytes: status_field(&status, "VmSize").map(|kib| kib << 10),
-        threads: status_field(&status, "Threads"),
     }
 }
 
@@ -90,13 +87,6 @@ pub(crate) fn memory_limit_below(root: &Path) -> Option<u64> {
 fn status_field(status: &str, field: &str) -> Option<u64> {
     let rest = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?;
     rest.split_whitespace().next()?.parse().ok()
-}
-
-/// The number of open file descriptors.
-pub fn open_descriptors() -> Option<u64> {
-    // Since Linux 6.2 it is the size of the directory. Listing the directory is slow with a million connections.
-    let size = fs::metadata("/proc/self/fd").ok()?.size();
-    if size > 0 { Some(size) } else { Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64) }
 }
 
 /// Returns whether the peer has closed or reset a TCP connection, even if there is unread input before that.

@@ -1,6 +1,6 @@
 //! The implementation for any Unix. Each item says what it lacks compared with Linux.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::path::Path;
@@ -37,7 +37,7 @@ pub fn preallocate(file: &File, len: u64) -> io::Result<()> {
 /// Does nothing: not every system can be asked to forget its cached pages of a file.
 pub fn drop_cached_pages(_file: &File) {}
 
-/// Returns no memory or thread figures, because POSIX has no interface for the current values.
+/// Returns no memory figures, because POSIX has no interface for the current values.
 pub fn process_status() -> ProcessStatus {
     ProcessStatus::default()
 }
@@ -45,11 +45,6 @@ pub fn process_status() -> ProcessStatus {
 /// Returns no limit, because POSIX has no interface for the size of the memory.
 pub fn memory_limit_bytes() -> Option<u64> {
     None
-}
-
-/// The number of open file descriptors. The cost grows with that number.
-pub fn open_descriptors() -> Option<u64> {
-    Some(fs::read_dir("/dev/fd").ok()?.count() as u64)
 }
 
 /// Returns whether a TCP connection was reset. POSIX cannot report an orderly close that is behind unread input.

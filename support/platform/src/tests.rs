@@ -28,12 +28,6 @@ macro_rules! common_tests {
             }
 
             #[test]
-            fn open_files_are_counted() {
-                let files: Vec<_> = (0..50).map(|_| tempfile::tempfile().unwrap()).collect();
-                assert!(platform::open_descriptors().unwrap() >= files.len() as u64);
-            }
-
-            #[test]
             fn closed_file_is_not_being_written() {
                 let dir = tempfile::tempdir().unwrap();
                 let path = dir.path().join("users");
@@ -63,10 +57,9 @@ fn linux_detects_an_unfinished_write() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn linux_reports_memory_and_threads() {
+fn linux_reports_memory() {
     let status = crate::linux::process_status();
-    assert!(status.resident_bytes > Some(0) && status.virtual_bytes >= status.resident_bytes, "{status:?}");
-    assert!(status.threads > Some(0), "{status:?}");
+    assert!(status.anonymous_bytes > Some(0) && status.resident_bytes >= status.anonymous_bytes, "{status:?}");
 }
 
 #[cfg(target_os = "linux")]
