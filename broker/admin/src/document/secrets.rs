@@ -118,9 +118,26 @@ fn check_literal(path: &str, secret: &str) -> Result<(), Problem> {
     // A PEM key does end with a line break.
     let invisible_end = describe_invisible_end(secret).filter(|_| path == "password");
     let empty = (path.starts_with(HEADERS_FIELD) && secret.trim().is_empty()).then_some("it is empty");
-    let mistake = describe_unrendered(secret).or(invisible_end).or(empty);
+    let variable = has_shell_variable(path, secret).then_some("a variable is not replaced here: write {env: NAME}");
+    let mistake = describe_unrendered(secret).or(invisible_end).or(empty).or(variable);
     mistake.map_or(Ok(()), |mistake| {
         Err(Problem::invalid(format!("{path}: {mistake}. If it really is the secret, read it from a variable")))
+    })
+}
+
+/// Returns whether a secret is a shell's variable. In a header or a URL, a part is enough, as in `Bearer $TOKEN`.
+fn has_shell_variable(path: &str, secret: &str) -> bool {
+    let has_parts = path.starts_with(HEADERS_FIELD) || path.ends_with("url");
+    is_shell_variable(secret) || (has_parts && secret.split([' ', ':', '@', '=', '&', '/']).any(is_shell_variable))
+}
+
+/// Recognizes `$NAME`, `${NAME}`, `$env:NAME` and `%NAME%`. The name is in capitals or has an underscore, unlike in `$ecret`.
+fn is_shell_variable(text: &str) -> bool {
+    let forms = [("${", "}"), ("$env:", ""), ("$", ""), ("%", "%")];
+    forms.iter().filter_map(|(start, end)| text.strip_prefix(start)?.strip_suffix(end)).any(|name| {
+        let is_identifier = name.starts_with(|first: char| first.is_ascii_alphabetic())
+            && name.chars().all(|character| character.is_ascii_alphanumeric() || character == '_');
+        is_identifier && (name.contains('_') || !name.contains(char::is_lowercase))
     })
 }
 
@@ -200,4 +217,26 @@ fn is_still_used(field: &str, definition: &Value, stored: &Value) -> bool {
             HEADERS_FIELD => host == stored_host,
             _ => true,
         }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shell_variable_is_no_secret() {
+        for secret in ["$PUMP_PASSWORD", "$PASSWORD", "$pump_password", "${PUMP}", "%PUMP%", "$env:PUMP"] {
+            assert!(check_literal("password", secret).is_err(), "{secret}");
+        }
+        assert!(check_literal("headers.authorization", "Bearer ${TOKEN}").is_err());
+        assert!(check_literal("url", "postgres://app:$PGPASSWORD@db/app").is_err());
+    }
+
+    #[test]
+    fn secret_may_have_a_dollar_sign() {
+        for secret in ["$ecret", "pa$$WORD", "$100", "$", "a:$B", "100%"] {
+            assert!(check_literal("password", secret).is_ok(), "{secret}");
+        }
+        assert!(check_literal("url", "https://example.com/%C3%A4/$batch?$top=1").is_ok());
+    }
 }

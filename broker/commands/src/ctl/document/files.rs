@@ -71,7 +71,7 @@ pub(super) struct Document {
 struct SourceFile {
     name: String,
     text: String,
-    /// Only needed for messages.
+    /// Only needed for messages, and for attributes that are numbers.
     locations: OnceCell<Option<PathMap>>,
 }
 
@@ -115,8 +115,16 @@ impl Document {
                     let other = self.files.get(earlier).unwrap_or(&file).line_of(&[&kind, &name]);
                     return Err(invalid(&[&kind, &name], &format!("it is also declared in {other}")));
                 }
-                // The `certificate` of a registered client is an object of its own.
-                if kind != "clients" {
+                if kind == "clients" {
+                    if let Some(attribute) = file.find_respelled_attribute(&name, &definition) {
+                        let reason = format!(
+                            "attributes.{attribute}: YAML reads this as a number and would change how it is written: put \
+                             it in quotes, or write only its digits"
+                        );
+                        return Err(invalid(&[&kind, &name, "attributes", attribute], &reason));
+                    }
+                } else {
+                    // A registered client has no references: its `certificate` is an object of its own.
                     let resolved = self.resolver.resolve_all(&mut definition, path.parent().unwrap_or(path));
                     let resolved = resolved
                         .map_err(|(field, error)| invalid(&[&kind, &name, &field], &format!("{field}: {error}")))?;
@@ -212,21 +220,44 @@ impl SourceFile {
         if keys.is_empty() { self.name.clone() } else { format!("{}: {}", self.line_of(keys), entry_label(keys)) }
     }
 
-    /// Returns `FILE:LINE` for the innermost of these nested keys that the file has.
-    fn line_of(&self, keys: &[&str]) -> String {
-        let locations = self.locations.get_or_init(|| {
+    /// Returns an attribute of a client that has become a number with another spelling, as `12_34`, `0x1F` and `+49` do.
+    /// Only attributes take both text and numbers. Any other field for text refuses a number.
+    fn find_respelled_attribute<'a>(&self, client: &str, definition: &'a Value) -> Option<&'a str> {
+        let attributes = definition["attributes"].as_object()?;
+        let (name, _) = attributes.iter().find(|(name, value)| {
+            let keys = ["clients", client, "attributes", name];
+            value.is_number() && self.source_of(&keys) != Some(value.to_string().as_str())
+        })?;
+        Some(name)
+    }
+
+    /// Returns the value under these nested keys as it stands in the file.
+    fn source_of(&self, keys: &[&str]) -> Option<&str> {
+        let span = self.locations()?.locations_exact(&path_key(keys))?.defined_location.span();
+        self.text.get(span.byte_offset()? as usize..)?.get(..span.byte_len()? as usize)
+    }
+
+    fn locations(&self) -> Option<&PathMap> {
+        let parse = || {
             let parsed =
                 serde_saphyr::with_deserializer_from_str_with_options(&self.text, parser_options(), |parser| {
                     parser.deserialize_with_path_map::<Value>()
                 });
             parsed.ok().map(|(_, locations)| locations)
-        });
-        let found = (1..=keys.len()).rev().find_map(|depth| {
-            let path = keys[..depth].iter().fold(PathKey::new(), |path, key| path.join_key(*key));
-            locations.as_ref()?.key_locations_exact(&path)
-        });
+        };
+        self.locations.get_or_init(parse).as_ref()
+    }
+
+    /// Returns `FILE:LINE` for the innermost of these nested keys that the file has.
+    fn line_of(&self, keys: &[&str]) -> String {
+        let found =
+            (1..=keys.len()).rev().find_map(|depth| self.locations()?.key_locations_exact(&path_key(&keys[..depth])));
         format!("{}:{}", self.name, found.map_or(1, |found| found.defined_location.line()))
     }
+}
+
+fn path_key(keys: &[&str]) -> PathKey {
+    keys.iter().fold(PathKey::new(), |path, key| path.join_key(*key))
 }
 
 fn describe_syntax_error(error: &serde_saphyr::Error) -> String {

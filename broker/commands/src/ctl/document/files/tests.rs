@@ -50,6 +50,30 @@ fn mistakes_are_named_with_their_line_and_without_values() {
 }
 
 #[test]
+fn attribute_is_stored_as_written_or_refused() {
+    let attribute = |text: &str| {
+        let document = read(format!("# Größe\nclients:\n  1_0:\n    attributes:\n      site: {text} # a\n"))?;
+        Ok::<_, DocumentError>(document["clients"]["1_0"]["attributes"]["site"].clone())
+    };
+    for text in ["12_34", "0x1F", "0o17", "0b11", "+49", "-0", "1e3", "1.10"] {
+        let error = attribute(text).expect_err(text).to_string();
+        assert!(error.starts_with("a.yaml:5") && error.contains("in quotes"), "{text}: {error}");
+        assert_eq!(attribute(&format!("'{text}'")).unwrap(), text);
+    }
+    for (text, value) in [("1234", json!(1234)), ("-5", json!(-5)), ("007", json!("007")), ("12:30", json!("12:30"))] {
+        assert_eq!(attribute(text).unwrap(), value);
+    }
+    for text in [
+        "x-a: &a 7\nclients: {a: {attributes: {floor: *a}}}",
+        "x-a: &a {attributes: {floor: 7}}\nclients: {a: {<<: *a}}",
+        "x-a: &a {floor: 7}\nclients: {a: {attributes: *a}}",
+        r#"{"clients":{"a":{"attributes":{"floor":7}}}}"#,
+    ] {
+        assert_eq!(read(text).expect(text)["clients"]["a"]["attributes"]["floor"], 7);
+    }
+}
+
+#[test]
 fn exported_text_reads_back_as_the_same_text() {
     let texts = [
         "no",
