@@ -73,7 +73,7 @@ const showPastFleet = async (allOnlineAt) => {
   await link('Fleet').click()
   await see('the whole fleet', page.getByText('3 clients now'))
   await see('the counts by reason', button('tcp_closed (1)'))
-  assert.match(await downloadCsv(), /^"north-1",false,.*tcp_closed/m)
+  assert.match(await downloadCsv(), /^"north-1","false",.*tcp_closed/m)
   await button('Filters').click()
   await page.getByLabel('Shared ID').check()
   await see('the shared id', page.getByText('1 client now'))

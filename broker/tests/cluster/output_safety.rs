@@ -81,7 +81,7 @@ async fn client_text_is_escaped_for_terminals_and_spreadsheets() {
     let report = cluster.scratch_path("report.csv").display().to_string();
     cluster.ctl(0, &["devices", "import", "p", "-", "--report", &report], "DeviceName\n=1+1\n").await;
     let report = std::fs::read_to_string(report).expect("failed to read report");
-    assert!(report.contains("\n2,\"'=1+1\","), "{report}");
+    assert!(report.contains("\n\"2\",\"'=1+1\","), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

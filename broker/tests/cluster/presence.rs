@@ -96,7 +96,7 @@ async fn every_node_knows_departed_clients_and_the_fleet_at_an_earlier_time() {
             2.0
         );
         let (_, csv) = get_text(&api, &format!("presence-groups/north/uptime?{range}&format=csv")).await;
-        assert!(csv.contains("\r\n\"'=north-2\",1.000000,"), "a spreadsheet must not see a formula: {csv}");
+        assert!(csv.contains("\r\n\"'=north-2\",\"1.000000\","), "a spreadsheet must not see a formula: {csv}");
         // A scrape does not wait for a slow count.
         until("the offline member is counted", HANG_TIMEOUT, || async {
             let offline = api.metric(r#"rollcall_group_clients{group="north",state="offline"}"#).await;

@@ -1,9 +1,9 @@
-//! Distinguishes the header of a table of usernames and passwords from its first entry.
+//! Finds the header and the columns of a table of usernames and passwords, and checks its values.
 //!
 //! A header that is mistaken for an entry becomes a login that anybody can guess. So many words count as column names,
 //! and if a line could be either, the caller has to ask the user.
 
-use super::{CsvRow, CsvTable, normalize_column_name};
+use super::{CsvRow, CsvTable};
 
 /// The normalized names of the username column. If a table has several, the earliest in this list is used.
 const USERNAME_COLUMNS: &[&str] = &[
@@ -75,27 +75,118 @@ const PASSWORD_WORDS: &[&str] = &[
     "devicesecret",
 ];
 /// Names of the password column that are too short, or too common as passwords, to identify a header alone.
-const SECRET_COLUMNS: &[&str] =
-    &["pwd", "pw", "pass", "psw", "secret", "key", "token", "hash", "pin", "senha", "clave", "mdp"];
+const SECRET_COLUMNS: &[&str] = &[
+    "pwd",
+    "pw",
+    "pass",
+    "psw",
+    "secret",
+    "key",
+    "token",
+    "hash",
+    "passhash",
+    "pwhash",
+    "pwdhash",
+    "secrethash",
+    "pin",
+    "senha",
+    "clave",
+    "mdp",
+];
+/// What the name of a password column may have in it, as `password_sha256` does. Any other digit marks a password.
+const HASH_FUNCTIONS: &[&str] = &["md5", "sha1", "sha224", "sha256", "sha384", "sha512", "pbkdf2", "argon2"];
 
-/// Returns the index of the username column. `columns` must be normalized with [`normalize_column_name`].
-pub fn name_column(columns: &[String]) -> Option<usize> {
-    USERNAME_COLUMNS.iter().find_map(|name| columns.iter().position(|column| column == name))
+/// A header does not say which column has which value.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("several columns could have the {0}: remove or rename all but one")]
+pub struct AmbiguousColumn(&'static str);
+
+/// A value is probably not what was stored in the database that it was exported from.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ExportedValueError {
+    #[error("the {0} is NULL, or another mark for a missing value")]
+    Null(&'static str),
+    #[error("the {0} has a backslash that may be a database's escape: export the table with commas, not tabs")]
+    Escaped(&'static str),
+}
+
+/// Returns the index of the only column that `is_match` accepts, if there is one. `role` names it in the error.
+///
+/// # Errors
+/// If there are several.
+pub fn only_column(
+    columns: &[String],
+    role: &'static str,
+    is_match: impl Fn(&str) -> bool,
+) -> Result<Option<usize>, AmbiguousColumn> {
+    let mut matches = (0..columns.len()).filter(|index| is_match(&columns[*index]));
+    let first = matches.next();
+    if matches.next().is_some() { Err(AmbiguousColumn(role)) } else { Ok(first) }
+}
+
+/// Returns the index of the username column.
+///
+/// # Errors
+/// If its name is repeated.
+pub fn name_column(columns: &[String]) -> Result<Option<usize>, AmbiguousColumn> {
+    let best = USERNAME_COLUMNS.iter().copied().find(|name| columns.iter().any(|column| column == name));
+    only_column(columns, "name", |column| Some(column) == best)
 }
 
 /// Returns the index of the column with the passwords or their hashes.
-pub fn secret_column(columns: &[String]) -> Option<usize> {
-    let exactly = |names: &[&str]| columns.iter().position(|column| names.contains(&column.as_str()));
-    let containing = || columns.iter().position(|column| has_password_word(column));
-    exactly(PASSWORD_WORDS)
-        .or_else(|| exactly(&["passwordhash", "pwd"]))
-        .or_else(containing)
-        .or_else(|| exactly(SECRET_COLUMNS))
+///
+/// # Errors
+/// If several fit equally well, as `password` and `password_hash` do.
+pub fn secret_column(columns: &[String]) -> Result<Option<usize>, AmbiguousColumn> {
+    let is_exact = |column: &str| PASSWORD_WORDS.contains(&column) || matches!(column, "passwordhash" | "pwd");
+    match only_column(columns, "password", is_exact)? {
+        None => only_column(columns, "password", may_be_secret_column),
+        found => Ok(found),
+    }
+}
+
+fn may_be_secret_column(column: &str) -> bool {
+    (has_password_word(column) && !is_salt_column(column)) || SECRET_COLUMNS.contains(&column)
+}
+
+/// Returns whether a column has salts, as `salt` and `password_salt` do.
+pub fn is_salt_column(column: &str) -> bool {
+    column.ends_with("salt")
+}
+
+/// Returns whether the name of a password column says that its values are not the passwords themselves.
+pub fn is_hash_column(column: &str) -> bool {
+    ["hash", "digest", "crypt", "encoded", "salted"].iter().chain(HASH_FUNCTIONS).any(|word| column.contains(word))
+}
+
+/// Returns whether a cell is what a database client or a data tool writes for a missing value.
+pub fn is_null(cell: &str) -> bool {
+    ["null", "(null)", "<null>", "[null]"].iter().any(|mark| cell.eq_ignore_ascii_case(mark))
+        || matches!(cell, "\\N" | "None" | "NaN" | "#N/A")
+}
+
+/// Checks a cell that is about to be stored. `role` names it in the error.
+///
+/// # Errors
+/// If it may stand for another value, or for none.
+pub fn check_exported_value(cell: &str, role: &'static str, separator: char) -> Result<(), ExportedValueError> {
+    if is_null(cell) {
+        return Err(ExportedValueError::Null(role));
+    }
+    // MySQL and PostgreSQL write these between tabs, where a spreadsheet means the backslash literally.
+    if separator == '\t' && [r"\\", r"\t", r"\n", r"\r", r"\0"].iter().any(|escape| cell.contains(escape)) {
+        return Err(ExportedValueError::Escaped(role));
+    }
+    Ok(())
 }
 
 /// Returns whether these cells are certainly a header: they name both a username and a password column.
 pub fn is_header(columns: &[String]) -> bool {
-    name_column(columns).is_some() && secret_column(columns).is_some()
+    has_name_column(columns) && columns.iter().any(|column| may_be_secret_column(column))
+}
+
+fn has_name_column(columns: &[String]) -> bool {
+    columns.iter().any(|column| USERNAME_COLUMNS.contains(&column.as_str()))
 }
 
 /// Like [`is_header`], for a table of devices, which need not have secrets. One column called `DeviceName`,
@@ -110,10 +201,10 @@ pub const AMBIGUOUS_DEVICE_LINE_MESSAGE: &str =
     "this line could be a device, or not: begin the file with the line DeviceName,DeviceSecret";
 
 /// Returns the number of a line at the start of the table that may or may not be an entry.
-pub fn ambiguous_line(table: &CsvTable) -> Option<usize> {
-    if table.header_line.is_some() {
+pub fn ambiguous_line(table: &CsvTable<'_>) -> Option<usize> {
+    if table.header.is_some() {
         // A title has one cell, or is a sentence. Anything else above the header may be an entry.
-        let may_be_entry = |row: &&CsvRow| {
+        let may_be_entry = |row: &&CsvRow<'_>| {
             row.cells.iter().filter(|cell| !cell.is_empty()).count() > 1 && !row.cells.concat().contains(' ')
         };
         return table.title_rows.iter().find(may_be_entry).map(|row| row.line);
@@ -123,20 +214,21 @@ pub fn ambiguous_line(table: &CsvTable) -> Option<usize> {
 }
 
 fn has_password_word(column: &str) -> bool {
-    !has_digit(column) && PASSWORD_WORDS.iter().any(|word| column.contains(word))
+    let has_other_digit = HASH_FUNCTIONS.iter().all(|name| !column.contains(name)) && has_digit(column);
+    !has_other_digit && PASSWORD_WORDS.iter().any(|word| column.contains(word))
 }
 
 /// Returns whether the row has a known column name, and no digits in any cell.
-fn has_column_names(row: &CsvRow) -> bool {
-    let columns: Vec<String> = row.cells.iter().map(|cell| normalize_column_name(cell)).collect();
-    let has_name = name_column(&columns).is_some() || columns.iter().any(|column| has_password_word(column));
+fn has_column_names(row: &CsvRow<'_>) -> bool {
+    let columns = row.column_names();
+    let has_name = has_name_column(&columns) || columns.iter().any(|column| has_password_word(column));
     has_name && !columns.iter().any(|column| has_digit(column))
 }
 
 /// Returns whether the first row has only words, although all others have digits in their passwords, and either digits
 /// in their names or hashes as passwords.
-fn differs_from_generated_rows(first: &CsvRow, rest: &[CsvRow]) -> bool {
-    let is_generated = |row: &CsvRow| match &row.cells[..] {
+fn differs_from_generated_rows(first: &CsvRow<'_>, rest: &[CsvRow<'_>]) -> bool {
+    let is_generated = |row: &CsvRow<'_>| match &row.cells[..] {
         [name, secret, ..] => has_digit(secret) && (has_digit(name) || secret.starts_with('$')),
         [name] => has_digit(name),
         [] => false,
@@ -159,8 +251,8 @@ mod tests {
 
     /// Returns the line numbers of the header and of the ambiguous line.
     fn header_and_ambiguous_lines(text: &str) -> (Option<usize>, Option<usize>) {
-        let table = CsvTable::parse(text, is_header);
-        (table.header_line, ambiguous_line(&table))
+        let table = CsvTable::parse(text, is_header).expect(text);
+        (table.header.as_ref().map(|header| header.line), ambiguous_line(&table))
     }
 
     #[test]

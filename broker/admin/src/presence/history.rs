@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse as _, Response};
-use rollcall_access::spreadsheet::escape_cell;
+use rollcall_access::spreadsheet::write_report;
 use rollcall_api::presence::{PresenceHistoryPage, PresenceInterval};
 use rollcall_cluster::Cluster;
 use rollcall_core::events::reason_name;
@@ -117,21 +117,19 @@ pub(crate) async fn get_presence_history(
 }
 
 fn intervals_as_csv(intervals: &[ConnectionInterval]) -> String {
-    let mut csv = "connected_at,disconnected_at,seconds,reason,node,peername,clientid,detail\r\n".to_owned();
-    for interval in intervals {
+    let columns = ["connected_at", "disconnected_at", "seconds", "reason", "node", "peername", "clientid", "detail"];
+    let row = |interval: &ConnectionInterval| {
         let seconds = |end_ms: u64| format!("{:.3}", end_ms.saturating_sub(interval.connected_at_ms) as f64 / 1_000.0);
-        let cells = [
+        [
             format_rfc3339(interval.connected_at_ms),
             interval.disconnected_at_ms.map(format_rfc3339).unwrap_or_default(),
             interval.disconnected_at_ms.map(seconds).unwrap_or_default(),
             interval.reason.map(reason_name).unwrap_or_default().to_owned(),
-            escape_cell(interval.node.as_deref().unwrap_or_default()),
-            escape_cell(&interval.peername),
-            escape_cell(&interval.client_id),
+            interval.node.clone().unwrap_or_default(),
+            interval.peername.clone(),
+            interval.client_id.clone(),
             interval.detail.unwrap_or_default().to_owned(),
-        ];
-        csv += &cells.join(",");
-        csv += "\r\n";
-    }
-    csv
+        ]
+    };
+    write_report(columns, intervals.iter().map(row))
 }

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse as _, Response};
-use rollcall_access::spreadsheet::escape_cell;
+use rollcall_access::spreadsheet::write_report;
 use rollcall_api::enums::DisconnectReasonName;
 use rollcall_api::presence::PresenceList;
 use rollcall_cluster::Cluster;
@@ -185,26 +185,35 @@ fn decode_position(cursor: &str, key: SortKey) -> Result<ListPosition, Problem> 
 }
 
 fn clients_as_csv(clients: &[ClientPresence]) -> String {
-    let mut csv =
-        "clientid,online,since,reason,detail,last_seen,username,peername,node,groups,flapping,conflict\r\n".to_owned();
-    let text = |text: &Option<String>| escape_cell(text.as_deref().unwrap_or_default());
-    for client in clients {
-        let cells = [
-            escape_cell(&client.client_id),
+    let columns = [
+        "clientid",
+        "online",
+        "since",
+        "reason",
+        "detail",
+        "last_seen",
+        "username",
+        "peername",
+        "node",
+        "groups",
+        "flapping",
+        "conflict",
+    ];
+    let row = |client: &ClientPresence| {
+        [
+            client.client_id.clone(),
             client.online.to_string(),
             client.since_ms.map(format_rfc3339).unwrap_or_default(),
             client.reason.map(reason_name).unwrap_or_default().to_owned(),
             client.detail.unwrap_or_default().to_owned(),
             client.last_seen_ms.map(format_rfc3339).unwrap_or_default(),
-            text(&client.username),
-            text(&client.peername),
-            text(&client.node),
-            escape_cell(&client.groups.join(" ")),
+            client.username.clone().unwrap_or_default(),
+            client.peername.clone().unwrap_or_default(),
+            client.node.clone().unwrap_or_default(),
+            client.groups.join(" "),
             client.flapping.to_string(),
             client.conflict.is_some().to_string(),
-        ];
-        csv += &cells.join(",");
-        csv += "\r\n";
-    }
-    csv
+        ]
+    };
+    write_report(columns, clients.iter().map(row))
 }

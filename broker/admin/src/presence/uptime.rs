@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse as _, Response};
-use rollcall_access::spreadsheet::escape_cell;
+use rollcall_access::spreadsheet::write_report;
 use rollcall_api::presence::{PresenceCurvePoint, PresenceGroupUptime};
 use rollcall_cluster::Cluster;
 use rollcall_core::system_topics::emqx::format_rfc3339;
@@ -101,15 +101,18 @@ pub(crate) async fn get_presence_group_uptime(
 fn members_as_csv(members: &[MemberUptime], range: TimeRange) -> String {
     let since = format_rfc3339(range.since_ms);
     let until = format_rfc3339(range.until_ms);
-    let mut csv = "clientid,uptime,online_seconds,disconnects,since,until,tracked_seconds\r\n".to_owned();
-    for MemberUptime { client_id, online_ms, tracked_ms, disconnects } in members {
-        let uptime = *online_ms as f64 / (*tracked_ms).max(1) as f64;
-        let tracked_seconds = *tracked_ms as f64 / 1_000.0;
-        let client_id = escape_cell(client_id);
-        let online_seconds = *online_ms as f64 / 1_000.0;
-        csv += &format!(
-            "{client_id},{uptime:.6},{online_seconds:.3},{disconnects},{since},{until},{tracked_seconds:.3}\r\n"
-        );
-    }
-    csv
+    let columns = ["clientid", "uptime", "online_seconds", "disconnects", "since", "until", "tracked_seconds"];
+    let seconds = |ms: u64| format!("{:.3}", ms as f64 / 1_000.0);
+    let row = |member: &MemberUptime| {
+        [
+            member.client_id.clone(),
+            format!("{:.6}", member.online_ms as f64 / member.tracked_ms.max(1) as f64),
+            seconds(member.online_ms),
+            member.disconnects.to_string(),
+            since.clone(),
+            until.clone(),
+            seconds(member.tracked_ms),
+        ]
+    };
+    write_report(columns, members.iter().map(row))
 }

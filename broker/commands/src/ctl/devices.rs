@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use rollcall_access::client::ClientState;
 use rollcall_access::spreadsheet::credentials::{AMBIGUOUS_DEVICE_LINE_MESSAGE, ambiguous_line, is_device_header};
-use rollcall_access::spreadsheet::{CsvTable, escape_cell};
+use rollcall_access::spreadsheet::{self, CsvError, CsvTable};
 use rollcall_api::devices::{
     DeviceView, GeneratedSecret, ImportLineResult, LineOutcome, NewDevice, ProductEntry, ProductView, RegistrationMode,
     RrpcRequest, RrpcResponse,
@@ -158,33 +158,27 @@ impl AdminClient<'_> {
     /// Imports a CSV file in batches. Rejected lines are reported, and do not stop the others.
     fn import_devices(&self, product: &str, file: &Path, report: Option<&Path>) -> Result<(), CtlError> {
         let text = read_text_file(file)?;
-        let lines: Vec<&str> = text.lines().collect();
-        let table = CsvTable::parse(&text, is_device_header);
+        let invalid_line = |line, reason| CtlError::InvalidLine { file: file.display().to_string(), line, reason };
+        let table = CsvTable::parse(&text, is_device_header)
+            .map_err(|CsvError { line, kind }| invalid_line(line, kind.to_string()))?;
         if let Some(line) = ambiguous_line(&table) {
-            return Err(CtlError::InvalidLine {
-                file: file.display().to_string(),
-                line,
-                reason: AMBIGUOUS_DEVICE_LINE_MESSAGE.into(),
-            });
+            return Err(invalid_line(line, AMBIGUOUS_DEVICE_LINE_MESSAGE.into()));
         }
         // Send a header with each batch, so that the node need not guess whether its first line is one.
-        let first = table.header_line.unwrap_or(0);
         let usual_header = format!("DeviceName{}DeviceSecret", table.separator);
-        let header = table.header_line.map_or(usual_header.as_str(), |line| lines[line - 1]);
-        let progress = progress_bar(lines.len() as u64, "{wide_bar} {pos} of {len} lines, {eta} left");
+        let header = table.header.as_ref().map_or(usual_header.as_str(), |header| header.source);
+        let path = format!("products/{}/devices/import", percent::encode(product));
+        let progress = progress_bar(table.rows.len() as u64, "{wide_bar} {pos} of {len} lines, {eta} left");
         let mut items = Vec::new();
-        for (part, lines) in (0..).zip(lines[first..].chunks(IMPORT_LINES_PER_REQUEST)) {
-            let body: Vec<&str> = [header].into_iter().chain(lines.iter().copied()).collect();
-            let path = format!("products/{}/devices/import", percent::encode(product));
+        for rows in table.rows.chunks(IMPORT_LINES_PER_REQUEST) {
+            let body: Vec<&str> = [header].into_iter().chain(rows.iter().map(|row| row.source)).collect();
             let response = self.read_json(&path, self.send_text(&path, "text/csv", body.join("\n"))?)?;
-            for mut item in self.parse::<List<Value>>(&response)?.items {
-                // The response numbers the lines within this batch, including its header.
-                self.update(&mut item, |result: &mut ImportLineResult| {
-                    result.line = (result.line + part * IMPORT_LINES_PER_REQUEST + first).saturating_sub(1);
-                })?;
+            for (mut item, row) in self.parse::<List<Value>>(&response)?.items.into_iter().zip(rows) {
+                // The response has one item for each row, and numbers the lines within this batch.
+                self.update(&mut item, |result: &mut ImportLineResult| result.line = row.line)?;
                 items.push(item);
             }
-            progress.inc(lines.len() as u64);
+            progress.inc(rows.len() as u64);
         }
         progress.finish_and_clear();
         let results = items.iter().map(|item| self.parse(item)).collect::<Result<Vec<ImportLineResult>, _>>()?;
@@ -224,13 +218,15 @@ fn print_import_results(results: &[ImportLineResult], has_report_file: bool) {
 /// Writes the import results as a CSV file that is safe to open in a spreadsheet.
 fn write_report(file: &Path, results: &[ImportLineResult]) -> Result<(), CtlError> {
     let row = |item: &ImportLineResult| {
-        let name = escape_cell(&item.device_name);
-        let secret = escape_cell(item.device_secret.as_deref().unwrap_or_default());
-        let reason = escape_cell(item.reason.as_deref().unwrap_or_default());
-        format!("{},{name},{secret},{},{reason}\n", item.line, format_value(&item.result))
+        [
+            item.line.to_string(),
+            item.device_name.clone(),
+            item.device_secret.clone().unwrap_or_default(),
+            format_value(&item.result),
+            item.reason.clone().unwrap_or_default(),
+        ]
     };
-    let text: String = std::iter::once("line,device_name,device_secret,result,why\n".to_owned())
-        .chain(results.iter().map(row))
-        .collect();
+    let columns = ["line", "device_name", "device_secret", "result", "why"];
+    let text = spreadsheet::write_report(columns, results.iter().map(row));
     std::fs::write(file, text).map_err(|cause| CtlError::Io { name: file.display().to_string(), cause })
 }

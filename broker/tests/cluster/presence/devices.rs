@@ -74,7 +74,7 @@ async fn list_is_sorted_counted_by_reason_and_exported() {
     assert_eq!(client_ids(&get(&api, &format!("presence?sort=username&descending=true&cursor={cursor}")).await), ["c"]);
     assert_eq!(get_text(&api, &format!("presence?cursor={cursor}")).await.0, 400);
     let (_, csv) = get_text(&api, "presence?format=csv&limit=1&conflict=false").await;
-    assert!(csv.lines().count() == 4 && csv.contains("\r\n\"'=a\",false,"), "{csv}");
+    assert!(csv.lines().count() == 4 && csv.contains("\r\n\"'=a\",\"false\","), "{csv}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

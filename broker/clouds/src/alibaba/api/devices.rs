@@ -1,7 +1,5 @@
 //! Routes for the devices of a product, including the import from CSV.
 
-use std::collections::HashMap;
-
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -9,10 +7,11 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use rollcall_access::registry::parse_value;
-use rollcall_access::spreadsheet::CsvTable;
 use rollcall_access::spreadsheet::credentials::{
-    AMBIGUOUS_DEVICE_LINE_MESSAGE, ambiguous_line, is_device_header, name_column, secret_column,
+    AMBIGUOUS_DEVICE_LINE_MESSAGE, ambiguous_line, check_exported_value, is_device_header, is_hash_column, name_column,
+    secret_column,
 };
+use rollcall_access::spreadsheet::{CsvRow, CsvTable};
 use rollcall_admin::extract::{ApiJson, ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
 use rollcall_admin::registry::{decode_entry, entry_not_found, find_entry, list_entries_with_prefix, write_entry};
@@ -201,52 +200,68 @@ pub async fn import_devices(
         bytes.map_err(|error| Problem::bad_request(format!("{error}; send the file in parts of at most 2 MB")))?;
     let text = decode(&bytes).map_err(Problem::bad_request)?;
     find_entry(cluster.get()?, PRODUCTS_SECTION, &product_key)?;
-    let rows = parse_csv(&text)?;
-    let importing = rows.into_iter().map(|(line, row)| import_row(&cluster, &product_key, line, row));
+    let rows = parse_csv(&text, &product_key)?;
+    let importing = rows.into_iter().map(|row| import_row(&cluster, &product_key, row));
     Ok(Json(DeviceImportReport { items: stream::iter(importing).buffered(MAX_CONCURRENT_IMPORTS).collect().await }))
 }
 
-/// The cells of one row, by normalized column name.
-type DeviceRow = HashMap<String, String>;
+/// One row of an import.
+struct DeviceRow {
+    line: usize,
+    device_name: String,
+    /// The secret, if the row has one, or why the row is refused.
+    device_secret: Result<Option<String>, Problem>,
+}
 
-/// Parses the CSV file into rows, each with its line number.
+/// Parses the CSV file into rows.
 ///
 /// # Errors
-/// If the header has no column for the device name, or it is unclear whether the first line is a header.
-fn parse_csv(text: &str) -> Result<Vec<(usize, DeviceRow)>, Problem> {
-    let table = CsvTable::parse(text, is_device_header);
+/// If it is unclear which line is the header, or which columns have the names and the secrets.
+fn parse_csv(text: &str, product_key: &str) -> Result<Vec<DeviceRow>, Problem> {
+    let table = CsvTable::parse(text, is_device_header).map_err(Problem::bad_request)?;
     if let Some(line) = ambiguous_line(&table) {
         return Err(Problem::bad_request(format!("line {line}: {AMBIGUOUS_DEVICE_LINE_MESSAGE}")));
     }
-    let CsvTable { mut columns, rows, .. } = table;
+    let CsvTable { mut columns, rows, separator, .. } = table;
     if columns.is_empty() {
         columns = vec!["devicename".into(), "devicesecret".into()];
     }
-    for (canonical, found) in [("devicename", name_column(&columns)), ("devicesecret", secret_column(&columns))] {
-        if let Some(index) = found.filter(|_| !columns.iter().any(|name| name == canonical)) {
-            canonical.clone_into(&mut columns[index]);
-        }
+    let position = |name: &str| columns.iter().position(|column| column == name);
+    let name_at = position("devicename").or(name_column(&columns).map_err(Problem::bad_request)?);
+    let name_at = name_at.ok_or_else(|| Problem::bad_request("the header has no column DeviceName"))?;
+    let secret_at = match position("devicesecret") {
+        None => secret_column(&columns).map_err(Problem::bad_request)?,
+        found => found,
+    };
+    if secret_at.is_some_and(|at| is_hash_column(&columns[at])) {
+        return Err(Problem::bad_request("the header names a column of hashes, but a device needs its secret itself"));
     }
-    if !columns.iter().any(|name| name == "devicename") {
-        return Err(Problem::bad_request("the first line names the columns, but there is no column DeviceName"));
-    }
-    let named = |cells: Vec<String>| columns.iter().cloned().zip(cells.into_iter().map(|cell| cell.trim().to_owned()));
-    Ok(rows.into_iter().map(|row| (row.line, named(row.cells).collect())).collect())
+    let product_at = position("productkey");
+    let read_row = |CsvRow { line, cells, .. }| {
+        let cell = |at: Option<usize>| at.and_then(|at| cells.get(at)).map_or("", |cell| cell.trim());
+        let [name, secret, product] = [Some(name_at), secret_at, product_at].map(cell);
+        let read_secret = || {
+            if cells.iter().skip(columns.len()).any(|cell| !cell.is_empty()) {
+                return Err(Problem::bad_request(
+                    "there are more values than columns: put the secret in double quotes",
+                ));
+            }
+            if !product.is_empty() && product != product_key {
+                return Err(Problem::bad_request(format!("the device belongs to another product ({product})")));
+            }
+            check_exported_value(name, "name", separator).map_err(Problem::bad_request)?;
+            check_exported_value(secret, "secret", separator).map_err(Problem::bad_request)?;
+            Ok((!secret.is_empty()).then(|| secret.to_owned()))
+        };
+        DeviceRow { line, device_name: name.to_owned(), device_secret: read_secret() }
+    };
+    Ok(rows.into_iter().map(read_row).collect())
 }
 
-async fn import_row(
-    cluster: &Deferred<Cluster>,
-    product_key: &str,
-    line: usize,
-    mut row: DeviceRow,
-) -> ImportLineResult {
-    let device_name = row.remove("devicename").unwrap_or_default();
-    let device_secret = row.remove("devicesecret").filter(|secret| !secret.is_empty());
-    let product = row.remove("productkey").unwrap_or_default();
+async fn import_row(cluster: &Deferred<Cluster>, product_key: &str, row: DeviceRow) -> ImportLineResult {
+    let DeviceRow { line, device_name, device_secret } = row;
     let saving = async {
-        if !product.is_empty() && product != product_key {
-            return Err(Problem::bad_request(format!("the device belongs to another product ({product})")));
-        }
+        let device_secret = device_secret?;
         check_secret(device_secret.as_ref())?;
         save_device(cluster, &parse_device_id(product_key, &device_name)?, NewDevice { device_secret, state: None })
             .await
@@ -263,21 +278,54 @@ async fn import_row(
 mod tests {
     use super::*;
 
+    /// Returns each row as `LINE NAME SECRET`, with the reason in place of the secret if it is refused.
+    fn parse(text: &str) -> Result<Vec<String>, Problem> {
+        let describe = |row: DeviceRow| {
+            let secret = row.device_secret.unwrap_or_else(|problem| Some(problem.detail().to_owned()));
+            format!("{} {} {}", row.line, row.device_name, secret.as_deref().unwrap_or("-"))
+        };
+        let rows = parse_csv(text, "pk")?;
+        Ok(rows.into_iter().map(describe).collect())
+    }
+
     #[test]
     fn csv_header_may_list_columns_in_any_order() {
-        let parse = |text: &str| -> Vec<(usize, Option<String>, Option<String>)> {
-            let rows = parse_csv(text).expect("failed to parse CSV").into_iter();
-            rows.map(|(line, row)| (line, row.get("devicename").cloned(), row.get("devicesecret").cloned())).collect()
-        };
-        let some = |text: &str| Some(text.to_owned());
-        assert_eq!(parse("a,b\n\nc"), [(1, some("a"), some("b")), (3, some("c"), None)]);
+        assert_eq!(parse("a,b\n\nc").unwrap(), ["1 a b", "3 c -"]);
         for exported in [
             "ProductKey,DeviceSecret,device_name\r\npk,\"s\",d1\r\n",
             "device name;DeviceSecret\nd1;s",
             "device_id,password\nd1,s",
+            "DeviceName,DeviceSecret,Note\nd1,s,\"first\nsecond\"",
         ] {
-            assert_eq!(parse(exported), [(2, some("d1"), some("s"))]);
+            assert_eq!(parse(exported).unwrap(), ["2 d1 s"]);
         }
-        assert!(parse_csv("DeviceSecret\n6b1f4d3c").is_err(), "a header without a name column must be rejected");
+    }
+
+    #[test]
+    fn row_whose_secret_is_unclear_is_refused() {
+        for (row, cause) in [
+            ("d1\tNULL", "the secret is NULL"),
+            ("d1\t\\N", "the secret is NULL"),
+            ("NULL\ts", "the name is NULL"),
+            ("d1\ta\\\\b", "backslash"),
+            ("d1\ta\tpk\tb", "more values than columns"),
+            ("d1\ta\tother", "another product"),
+        ] {
+            let rows = parse(&format!("DeviceName\tDeviceSecret\tProductKey\n{row}\nd2\ts")).unwrap();
+            assert!(rows[0].contains(cause) && rows[1] == "3 d2 s", "{rows:?}");
+        }
+    }
+
+    #[test]
+    fn file_whose_columns_are_unclear_is_refused() {
+        for (text, cause) in [
+            ("DeviceSecret\n6b1f4d3c", "no column DeviceName"),
+            ("DeviceName,password_hash\nd1,6b1f4d3c", "hashes"),
+            ("DeviceName,key,token\nd1,a,b", "several columns"),
+            (r#"[{"DeviceName":"d1","DeviceSecret":"s"}]"#, "JSON"),
+        ] {
+            let error = parse(text).expect_err(text);
+            assert!(error.detail().contains(cause), "{text}: {error:?}");
+        }
     }
 }
