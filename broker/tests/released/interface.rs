@@ -1,11 +1,11 @@
 //! Routes, fields, configuration keys, flags and metrics may be added, but none may disappear.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
-use rollcall_testkit::binary::{read_source, rollcall_binary, workspace_root};
+use rollcall_testkit::binary::{read_source, workspace_root};
 use rollcall_testkit::cluster::TestCluster;
-use rollcall_testkit::external::command;
-use rollcall_testkit::released::{list_dir, read_json, released_files, run_rollcall, subcommands_and_flags};
+use rollcall_testkit::released::{RecordedRelease, list_dir, read_json, run_rollcall, subcommands_and_flags};
 use serde_json::Value;
 
 /// The recursion limit when walking a schema. Only one that refers to itself is deeper.
@@ -18,9 +18,8 @@ fn assert_none_removed(old: &BTreeSet<String>, new: &BTreeSet<String>) {
     assert!(removed.is_empty(), "released, but no longer offered: {removed:#?}");
 }
 
-/// Returns the entries that any release has in its JSON file `name`.
-fn released_entries(name: &str, entries: fn(&Value) -> BTreeSet<String>) -> BTreeSet<String> {
-    released_files(name).iter().flat_map(|file| entries(&read_json(file))).collect()
+fn released_file(name: &str) -> PathBuf {
+    RecordedRelease::latest().dir.join(name)
 }
 
 fn object_entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -79,7 +78,7 @@ fn http_interface_entries(document: &Value) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn every_released_route_parameter_and_field_exists() {
-    let old = released_entries("openapi.json", http_interface_entries);
+    let old = http_interface_entries(&read_json(&released_file("openapi.json")));
     let cluster = TestCluster::start(1).await;
     let new = cluster.nodes[0].api().get("openapi.json").await.expect("failed to get OpenAPI document");
     assert_none_removed(&old, &http_interface_entries(&new));
@@ -87,16 +86,15 @@ async fn every_released_route_parameter_and_field_exists() {
 
 #[tokio::test]
 async fn every_released_configuration_key_is_accepted() {
-    for file in released_files("config.toml") {
-        run_rollcall(&["config", "--config", &file.display().to_string()]).await;
-    }
+    run_rollcall(&["config", "--config", &released_file("config.toml").display().to_string()]).await;
+    let old = read_json(&released_file("config.schema.json"));
     let new = serde_json::from_str(&run_rollcall(&["config", "--schema"]).await).expect("invalid JSON Schema");
-    assert_none_removed(&released_entries("config.schema.json", schema_fields), &schema_fields(&new));
+    assert_none_removed(&schema_fields(&old), &schema_fields(&new));
 }
 
 #[test]
 fn every_released_event_field_exists() {
-    let old = released_entries("events.schema.json", schema_fields);
+    let old = schema_fields(&read_json(&released_file("events.schema.json")));
     let new = read_json(&workspace_root().join("docs/events.schema.json"));
     assert_none_removed(&old, &schema_fields(&new));
 }
@@ -110,36 +108,17 @@ fn every_released_metric_keeps_its_type_unit_and_labels() {
     };
     // A test of `cluster` checks that nodes export the table from which this document is generated.
     let new = metrics(read_source(&workspace_root().join("docs/reference/metrics.md")));
-    for file in released_files("metrics.md.txt") {
-        assert_none_removed(&metrics(read_source(&file)), &new);
-    }
-}
-
-/// Returns whether the command `words` accepts a subcommand or flag that its help does not list.
-async fn accepts_hidden_name(words: &[&str], name: &str) -> bool {
-    let mut rollcall = command(&rollcall_binary().display().to_string(), words);
-    if !name.starts_with('-') {
-        return rollcall.args(["help", name]).output().await.expect("failed to run rollcall").status.success();
-    }
-    let output = rollcall.args([name, "--help"]).output().await.expect("failed to run rollcall");
-    output.status.success() || String::from_utf8_lossy(&output.stderr).contains("a value is required for")
+    assert_none_removed(&metrics(read_source(&released_file("metrics.md.txt"))), &new);
 }
 
 #[tokio::test]
 async fn every_released_command_and_flag_exists() {
-    for unknown in ["unknown", "--unknown"] {
-        assert!(!accepts_hidden_name(&["ctl", "presence"], unknown).await, "{unknown}");
-    }
-    for file in released_files("help").iter().flat_map(|dir| list_dir(dir)) {
+    for file in list_dir(&released_file("help")) {
         let old = read_source(&file);
         let usage = old.lines().find_map(|line| line.strip_prefix("Usage: rollcall ")).expect("no usage line");
         let words: Vec<_> = usage.split(' ').take_while(|word| word.starts_with(char::is_lowercase)).collect();
         let new = run_rollcall(&[&words[..], &["--help"]].concat()).await;
-        let listed = subcommands_and_flags(&new);
-        let released = subcommands_and_flags(&old);
-        assert!(!released.is_empty(), "{} lists nothing", file.display());
-        for name in released.into_iter().filter(|name| !listed.contains(name)) {
-            assert!(accepts_hidden_name(&words, name).await, "released, but no longer offered: {words:?} {name}");
-        }
+        let names = |help: &str| subcommands_and_flags(help).iter().map(|name| format!("{words:?} {name}")).collect();
+        assert_none_removed(&names(&old), &names(&new));
     }
 }

@@ -1,4 +1,4 @@
-//! The program still offers the interfaces of the releases in `tests/released/`, and opens their data directories.
+//! The program opens the data and the backups of all releases in `tests/released/`, and offers the latest one's interfaces.
 
 mod data;
 mod interface;

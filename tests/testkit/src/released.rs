@@ -1,4 +1,4 @@
-//! The recorded releases in `tests/released/`, each a directory with its interfaces and its data.
+//! The recorded releases in `tests/released/`, and the checks of an upgraded cluster.
 
 use std::fs;
 use std::net::TcpListener;
@@ -10,24 +10,34 @@ use serde_json::Value;
 use crate::binary::{read_source, rollcall_binary, workspace_root};
 use crate::cluster::TestCluster;
 use crate::external::{command, run_successfully};
+use crate::node::{READY_TIMEOUT, TestNode};
 use crate::ports::RELEASED_DATA_PORTS;
+use crate::wait::until;
 
 /// The data directories of three killed nodes.
 pub const DATA_ARCHIVE: &str = "data.tar.xz";
 /// What their API had returned, by path.
 pub const DATA_LISTS: &str = "data.json";
-/// Their feature level, for releases whose level needs a finalized upgrade.
-pub const DATA_LEVEL: &str = "level.txt";
+/// A backup of the same cluster.
+pub const BACKUP: &str = "backup.xz";
+
+/// The password of each recorded user that has a tenant.
+pub const TENANT_PASSWORD: &str = "s3cret";
+/// The client id of the offline session in each recorded tenant.
+pub const TENANT_CLIENT_ID: &str = "valve";
+/// How many messages wait for that session, and how many delayed messages are due while the recorded cluster is down.
+pub const BATCH_SIZE: usize = 25;
 
 /// The nodes' RPC ports, which are fixed because the stored roster names them.
 const RPC_PORTS: [u16; 3] = [21_200, 21_201, 21_202];
 /// The port that the stored webhook sink calls.
 const WEBHOOK_PORT: u16 = 21_999;
 /// For how long a recorded cluster seems to have been down when it is started.
-const DOWNTIME_SECS: u64 = 3_600;
+pub const DOWNTIME_SECS: u64 = 300;
 
+/// Returns `tests/released/`, or the directory that `ROLLCALL_TEST_RELEASES` names instead.
 pub fn releases_dir() -> PathBuf {
-    workspace_root().join("tests/released")
+    std::env::var_os("ROLLCALL_TEST_RELEASES").map_or_else(|| workspace_root().join("tests/released"), PathBuf::from)
 }
 
 /// Returns the sorted entries of a directory.
@@ -36,14 +46,6 @@ pub fn list_dir(dir: &Path) -> Vec<PathBuf> {
     let mut paths: Vec<_> = entries.map(|entry| entry.expect("failed to read directory entry").path()).collect();
     paths.sort();
     paths
-}
-
-/// Returns the file or directory `name` of each release that has it. There must be at least one.
-pub fn released_files(name: &str) -> Vec<PathBuf> {
-    let paths = list_dir(&releases_dir()).into_iter().map(|release| release.join(name));
-    let found: Vec<_> = paths.filter(|path| path.exists()).collect();
-    assert!(!found.is_empty(), "no release has {name}");
-    found
 }
 
 pub fn read_json(path: &Path) -> Value {
@@ -74,26 +76,26 @@ pub fn subcommands_and_flags(help: &str) -> Vec<&str> {
     found
 }
 
-/// The data that one release has written.
-pub struct ReleasedData {
-    pub archive: PathBuf,
+/// What one release has recorded.
+pub struct RecordedRelease {
+    pub dir: PathBuf,
     /// The content of [`DATA_LISTS`].
     pub lists: Value,
 }
 
-impl ReleasedData {
-    /// Returns the data of all releases, the oldest first.
-    pub fn load_all() -> Vec<Self> {
-        let load = |archive: PathBuf| Self { lists: read_json(&archive.with_file_name(DATA_LISTS)), archive };
-        let mut all: Vec<_> = released_files(DATA_ARCHIVE).into_iter().map(load).collect();
+impl RecordedRelease {
+    /// Returns the releases that have the file `name`, the oldest first. There must be at least one.
+    pub fn all_with(name: &str) -> Vec<Self> {
+        let dirs = list_dir(&releases_dir()).into_iter().filter(|dir| dir.join(name).exists());
+        let mut all: Vec<_> = dirs.map(|dir| Self { lists: read_json(&dir.join(DATA_LISTS)), dir }).collect();
+        assert!(!all.is_empty(), "no release has {name}");
         all.sort_by_key(Self::last_event_secs);
         all
     }
 
-    /// Returns the content of [`DATA_LEVEL`], if the release has it.
-    pub fn recorded_level(&self) -> Option<u32> {
-        let path = self.archive.with_file_name(DATA_LEVEL);
-        path.exists().then(|| read_source(&path).trim().parse().expect("invalid feature level"))
+    /// Returns the latest release, which is the only one whose interfaces are recorded.
+    pub fn latest() -> Self {
+        Self::all_with(DATA_ARCHIVE).pop().expect("there is at least one release")
     }
 
     fn last_event_secs(&self) -> u64 {
@@ -108,26 +110,67 @@ impl ReleasedData {
         let now = UNIX_EPOCH.elapsed().expect("system clock is before 1970");
         (self.last_event_secs() + DOWNTIME_SECS) as i64 - now.as_secs() as i64
     }
+}
 
-    /// Unpacks the data into `dir`, and starts the program under test on it. This needs `tar` and `xz`.
-    pub async fn start(&self, dir: &Path, settings: &[&str], env: &[(String, String)]) -> TestCluster {
-        for port in RPC_PORTS.into_iter().chain([WEBHOOK_PORT]) {
-            assert!(RELEASED_DATA_PORTS.contains(&port), "another test may reserve port {port}");
-            TcpListener::bind(("127.0.0.1", port)).unwrap_or_else(|error| panic!("port {port} must be free: {error}"));
-        }
-        let mut tar = command("tar", &["-xJf"]);
-        tar.arg(&self.archive).arg("-C").arg(dir);
-        run_successfully(tar).await;
-
-        let addresses = RPC_PORTS.map(|port| format!("127.0.0.1:{port}"));
-        TestCluster::start_customized(3, settings, |spec| {
-            let index: usize = spec.name.trim_start_matches("node-").parse().expect("invalid node name");
-            spec.data_dir = dir.join(&spec.name);
-            spec.env.extend_from_slice(env);
-            spec.settings.push(format!("node.data_dir={}", spec.data_dir.display()));
-            spec.settings.push(format!("cluster.rpc_bind={}", addresses[index]));
-            spec.settings.push(format!("cluster.peers={}", addresses.join(",")));
-        })
-        .await
+/// Unpacks an archive of data directories into `dir`, and starts the program under test on those of the nodes `indexes`. This
+/// needs `tar` and `xz`.
+pub async fn start_recorded_nodes(
+    archive: &Path,
+    dir: &Path,
+    indexes: &[usize],
+    settings: &[&str],
+    env: &[(String, String)],
+) -> TestCluster {
+    for port in RPC_PORTS.into_iter().chain([WEBHOOK_PORT]) {
+        assert!(RELEASED_DATA_PORTS.contains(&port), "another test may reserve port {port}");
+        TcpListener::bind(("127.0.0.1", port)).unwrap_or_else(|error| panic!("port {port} must be free: {error}"));
     }
+    let mut tar = command("tar", &["-xJf"]);
+    tar.arg(archive).arg("-C").arg(dir);
+    run_successfully(tar).await;
+
+    TestCluster::start_customized(indexes.len() as u16, settings, |spec| {
+        let position: usize = spec.name.trim_start_matches("node-").parse().expect("invalid node name");
+        let index = indexes[position];
+        spec.name = format!("node-{index}");
+        spec.data_dir = dir.join(&spec.name);
+        spec.env.extend_from_slice(env);
+        spec.settings.push(format!("node.name={}", spec.name));
+        spec.settings.push(format!("node.data_dir={}", spec.data_dir.display()));
+        spec.settings.push(format!("cluster.rpc_bind=127.0.0.1:{}", RPC_PORTS[index]));
+        spec.set_peers(&RPC_PORTS);
+    })
+    .await
+}
+
+/// Returns the cluster's feature level, according to `node`.
+pub async fn feature_level(node: &TestNode) -> u32 {
+    let status = node.api().get("cluster?hash=false").await.expect("failed to get the cluster status");
+    status["level"].as_u64().expect("the status has no level") as u32
+}
+
+/// Waits until all of `nodes` report the feature level `expected`.
+pub async fn wait_for_level(nodes: &[TestNode], expected: u32) {
+    for node in nodes {
+        until(&format!("{} is at level {expected}", node.spec.name), READY_TIMEOUT, || async {
+            let level = feature_level(node).await;
+            if level == expected { Ok(()) } else { Err(level) }
+        })
+        .await;
+    }
+}
+
+/// Waits until all of `nodes` report the same applied index and state hash for every Raft group.
+pub async fn wait_for_identical_states(nodes: &[TestNode]) {
+    until("all nodes have the same states", READY_TIMEOUT, || async {
+        let mut states = Vec::new();
+        for node in nodes {
+            let status = node.api().get("cluster?hash=true").await?;
+            let groups = status["groups"].as_array().ok_or("no groups")?;
+            let state = |group: &Value| (group["applied"].as_u64(), group["state_hash"].to_string());
+            states.push(groups.iter().map(state).collect::<Vec<_>>());
+        }
+        states.iter().all(|state| *state == states[0]).then_some(()).ok_or(format!("{states:?}"))
+    })
+    .await;
 }

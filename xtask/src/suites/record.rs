@@ -6,7 +6,7 @@ use crate::step::{CpuLoad, Step, Suite, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "record",
-    about: "Writes the interfaces and data directories of this commit to tests/released/, and tests them",
+    about: "Writes the interfaces, data directories and a backup of this commit to tests/released/, and tests them",
     about_long: "the same",
     steps,
 };
