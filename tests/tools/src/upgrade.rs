@@ -1,9 +1,8 @@
-//! Upgrades a cluster from an older version one node at a time and under load, rolls it back, upgrades it again and
-//! finalizes that.
+//! Upgrades clusters of real earlier versions under load.
 //!
 //! Nothing may be lost, all nodes must agree, and the feature level may rise only when that is allowed.
 //!
-//! `cargo xtask upgrade --long --from COMMIT` builds the older version and calls this.
+//! `cargo xtask upgrade --long` builds the earlier versions and calls this.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -11,23 +10,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use rollcall_proto::packet::QoS;
 use rollcall_proto::reason::ReasonCode;
-use rollcall_state::roster::level::{MAX_AUTOMATIC_LEVEL, MAX_SUPPORTED_LEVEL};
+use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, MIN_LEVEL};
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::external::{command, run_successfully};
+use rollcall_testkit::node::TestNode;
+use rollcall_testkit::released::{feature_level, wait_for_identical_states, wait_for_level};
 use rollcall_testkit::wait::until;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 const NODE_COUNT: usize = 3;
-/// How long a node may take to drain, the feature level to rise, or an old node to be refused.
+/// How long a node may take to drain, or to be refused.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to watch a feature level that must not rise. The leader checks it several times meanwhile.
 const LEVEL_OBSERVATION_TIME: Duration = Duration::from_secs(3);
-/// With these, each version reads snapshots and spilled messages of the other. The keys are those that all releases know.
+/// With these, each version reads snapshots and spilled messages of the other.
 const SETTINGS: [&str; 4] = [
     "cluster.snapshot_threshold=256KiB",
     "inbox.max_memory=1MiB",
@@ -42,12 +44,28 @@ const CONSUMER_CLIENT_ID: &str = "consumer";
 /// The session that stays offline until the end.
 const BACKLOG_CLIENT_ID: &str = "backlog";
 
-/// Upgrades a running cluster node after node, rolls it back, upgrades it again and finalizes that.
+/// Upgrades running clusters of earlier versions under load.
 #[derive(Debug, Args)]
 pub struct UpgradeArgs {
-    /// The binary of the older version.
+    /// The binary of the previous release, from which a rolling upgrade starts.
     #[arg(long)]
-    old: PathBuf,
+    previous: PathBuf,
+    /// The binary of a release that is too old for a rolling upgrade.
+    #[arg(long)]
+    outdated: PathBuf,
+    /// The scenarios to run.
+    #[arg(value_enum, default_values_t = [Scenario::Rolling, Scenario::FullStop, Scenario::TwoSteps])]
+    scenarios: Vec<Scenario>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Scenario {
+    /// Upgrades the previous release node after node, rolls that back, upgrades again and finalizes.
+    Rolling,
+    /// Upgrades the outdated release by stopping all nodes, after a rolling upgrade has been refused.
+    FullStop,
+    /// Upgrades the outdated release to the previous one, and then to this version without finalizing in between.
+    TwoSteps,
 }
 
 fn payload(number: u64) -> String {
@@ -92,9 +110,26 @@ async fn receive(node: SocketAddr, client_id: &str, expected: &BTreeSet<u64>, re
     client.disconnect().await;
 }
 
-/// A cluster under load.
+/// Returns the path and checksum of every file in a node's data directory.
+async fn data_checksums(node: &TestNode) -> BTreeSet<String> {
+    let mut find = command("find", &[".", "-type", "f", "-exec", "cksum", "{}", "+"]);
+    find.current_dir(&node.spec.data_dir);
+    let output = run_successfully(find).await;
+    String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect()
+}
+
+async fn wait_for_log_line(node: &TestNode, text: &str) {
+    until(&format!("{} logs {text:?}", node.spec.name), STEP_TIMEOUT, || async {
+        if node.log_lines(text).is_empty() { Err("not logged") } else { Ok(()) }
+    })
+    .await;
+}
+
+/// A cluster under load. Where a method takes a `program`, `None` is the version under test.
 struct UpgradeRun {
     cluster: TestCluster,
+    /// How many nodes, from the first one, must serve clients and agree with each other.
+    serving_count: usize,
     publisher: JoinHandle<()>,
     acknowledged: Arc<Mutex<BTreeSet<u64>>>,
     /// What [`CONSUMER_CLIENT_ID`] has received.
@@ -116,37 +151,23 @@ impl UpgradeRun {
         let acknowledged = Arc::<Mutex<_>>::default();
         let nodes = cluster.nodes.iter().map(|node| node.mqtt()).collect();
         let publisher = tokio::spawn(publish(nodes, acknowledged.clone()));
-        UpgradeRun { cluster, publisher, acknowledged, consumed: BTreeSet::new() }
+        let mut run =
+            UpgradeRun { cluster, serving_count: NODE_COUNT, publisher, acknowledged, consumed: BTreeSet::new() };
+        run.check(0).await;
+        run.report(&format!("started {}", old.display())).await;
+        run
     }
 
-    async fn level_on(&self, node: usize) -> u32 {
-        let status = self.cluster.nodes[node].api().get("cluster").await.expect("failed to get the cluster status");
-        status["level"].as_u64().expect("the status has no level") as u32
+    fn serving_nodes(&self) -> &[TestNode] {
+        &self.cluster.nodes[..self.serving_count]
     }
 
-    async fn wait_for_level(&self, expected: u32) {
-        for node in 0..NODE_COUNT {
-            until(&format!("node-{node} is at level {expected}"), STEP_TIMEOUT, || async {
-                let level = self.level_on(node).await;
-                if level == expected { Ok(()) } else { Err(level.to_string()) }
-            })
-            .await;
-        }
+    async fn level(&self) -> u32 {
+        feature_level(&self.cluster.nodes[0]).await
     }
 
-    /// Waits until all nodes report the same applied index and state hash for every Raft group.
-    async fn wait_for_identical_states(&self) {
-        until("all nodes have the same states", STEP_TIMEOUT, || async {
-            let mut states = Vec::new();
-            for node in &self.cluster.nodes[..NODE_COUNT] {
-                let status = node.api().get("cluster?hash=true").await?;
-                let groups = status["groups"].as_array().ok_or("no groups")?;
-                let state = |group: &serde_json::Value| (group["applied"].as_u64(), group["state_hash"].to_string());
-                states.push(groups.iter().map(state).collect::<Vec<_>>());
-            }
-            states.iter().all(|state| *state == states[0]).then_some(()).ok_or(format!("{states:?}"))
-        })
-        .await;
+    async fn report(&self, step: &str) {
+        println!("{step}: level {}, {} messages consumed", self.level().await, self.consumed.len());
     }
 
     /// Lets the load run for a while. Then checks that `node` delivers all of it, and that the nodes agree.
@@ -156,42 +177,92 @@ impl UpgradeRun {
         let acknowledged = self.acknowledged.lock().await;
         assert!(acknowledged.len() > before, "no message is acknowledged any more");
         receive(self.cluster.nodes[node].mqtt(), CONSUMER_CLIENT_ID, &acknowledged, &mut self.consumed).await;
-        self.wait_for_identical_states().await;
+        wait_for_identical_states(self.serving_nodes()).await;
     }
 
-    /// Restarts one node after the other with `program`, or with the newer version. The level must stay until the last
-    /// one, and then be `final_level`.
-    async fn roll_out(&mut self, step: &str, program: Option<&Path>, final_level: u32) {
-        let first_level = self.level_on(0).await;
+    async fn drain(&mut self, index: usize) {
+        let node = &mut self.cluster.nodes[index];
+        node.terminate();
+        let status = node.wait_for_exit(STEP_TIMEOUT).await;
+        assert!(status.success(), "the node failed to drain: {status}");
+    }
+
+    fn spawn(&mut self, index: usize, program: Option<&Path>) {
+        let node = &mut self.cluster.nodes[index];
+        node.spec.program = program.map(Into::into);
+        node.spawn();
+    }
+
+    async fn start_and_check(&mut self, index: usize, program: Option<&Path>) {
+        self.spawn(index, program);
+        self.cluster.wait_until_ready(index).await;
+        self.check(index).await;
+    }
+
+    /// Restarts one node after the other with `program`. After each one, the cluster must be at `level`.
+    async fn roll_out(&mut self, step: &str, program: Option<&Path>, level: u32) {
         for index in 0..NODE_COUNT {
-            self.wait_for_level(first_level).await;
-            let node = &mut self.cluster.nodes[index];
-            node.terminate();
-            let status = node.wait_for_exit(STEP_TIMEOUT).await;
-            assert!(status.success(), "the node failed to drain: {status}");
-            node.spec.program = program.map(Into::into);
-            node.spawn();
-            node.wait_until_ready().await;
-            self.check(index).await;
+            self.drain(index).await;
+            self.start_and_check(index, program).await;
+            wait_for_level(self.serving_nodes(), level).await;
         }
-        self.wait_for_level(final_level).await;
-        println!("{step}: level {final_level}, {} messages consumed", self.consumed.len());
+        self.report(step).await;
     }
 
     async fn finalize(&mut self) {
-        let status = self.cluster.ctl(0, &["upgrade"], "").await;
-        print!("{}", String::from_utf8_lossy(&status.stdout));
         let output = self.cluster.ctl(0, &["upgrade", "finalize"], "").await;
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        self.wait_for_level(MAX_SUPPORTED_LEVEL).await;
+        wait_for_level(self.serving_nodes(), MAX_SUPPORTED_LEVEL).await;
         self.check(0).await;
-        println!("finalized: level {MAX_SUPPORTED_LEVEL}, {} messages consumed", self.consumed.len());
+        self.report("finalized").await;
     }
 
-    /// Stops the load and kills all nodes. Then checks the backlog and the events.
+    /// Starts the version under test on one node of an outdated cluster, and then the outdated version again.
+    async fn check_refusal_among_outdated_peers(&mut self, outdated: &Path) {
+        self.drain(0).await;
+        let before = data_checksums(&self.cluster.nodes[0]).await;
+        self.spawn(0, None);
+        let node = &mut self.cluster.nodes[0];
+        assert!(!node.wait_for_exit(STEP_TIMEOUT).await.success());
+        wait_for_log_line(node, "stop all nodes, or upgrade to 0.4.0 first").await;
+        assert_eq!(data_checksums(node).await, before, "the data directory has changed");
+        self.start_and_check(0, Some(outdated)).await;
+        self.report("the new version has exited among outdated peers, and the old one runs again").await;
+    }
+
+    /// Stops all nodes, and starts the version under test on all but the last one.
+    async fn upgrade_majority_after_full_stop(&mut self) {
+        self.cluster.nodes.iter().for_each(TestNode::terminate);
+        for node in &mut self.cluster.nodes {
+            node.wait_for_exit(STEP_TIMEOUT).await;
+        }
+        self.serving_count = NODE_COUNT - 1;
+        for index in 0..self.serving_count {
+            self.spawn(index, None);
+        }
+        self.cluster.wait_until_all_ready().await;
+        assert_eq!(self.level().await, MIN_LEVEL);
+        self.check(0).await;
+        self.report("a majority is upgraded after a full stop").await;
+    }
+
+    /// Starts the outdated version on the node that was left behind, and then upgrades that node too.
+    async fn check_refusal_of_outdated_member(&mut self, outdated: &Path) {
+        let last = NODE_COUNT - 1;
+        self.spawn(last, Some(outdated));
+        wait_for_log_line(&self.cluster.nodes[0], "refusing a node with a version before 0.4.0").await;
+        self.check(0).await;
+        let node = &mut self.cluster.nodes[last];
+        assert!(node.api().check_ready().await.is_err(), "the outdated member is ready");
+        node.kill();
+        self.serving_count = NODE_COUNT;
+        self.start_and_check(last, None).await;
+        self.report("an outdated member was refused, and has caught up after its upgrade").await;
+    }
+
+    /// Kills all nodes while the load is paused. Then checks the backlog and the events.
     async fn crash_and_check_backlog(&mut self) {
         let acknowledged = self.acknowledged.lock().await;
-        self.publisher.abort();
         self.cluster.kill_all();
         for node in &mut self.cluster.nodes {
             node.spawn();
@@ -202,38 +273,67 @@ impl UpgradeRun {
         println!("{} events, without a gap", self.cluster.agreed_events().await.len());
     }
 
-    async fn join_old_node(&mut self, old: PathBuf, old_level: u32) {
-        self.cluster.join_customized(&[], |spec| spec.program = Some(old));
+    /// Adds a node of an earlier version, which must be refused unless it supports the cluster's level.
+    async fn join_old_node(&mut self, old: &Path, old_level: u32) {
+        self.cluster.join_customized(&[], |spec| spec.program = Some(old.into()));
         if old_level == MAX_SUPPORTED_LEVEL {
             self.cluster.wait_until_ready(NODE_COUNT).await;
-            println!("a newcomer of the older version joins, because it supports this feature level");
-            return;
+            println!("a newcomer of the earlier version joins, because it supports this feature level");
+        } else {
+            wait_for_log_line(&self.cluster.nodes[NODE_COUNT], "its version is too old").await;
+            self.check(0).await;
+            println!("a newcomer of the earlier version is refused");
         }
-        until("a node of the older version is refused", STEP_TIMEOUT, || async {
-            let refused = self.cluster.nodes[NODE_COUNT].log_lines("its version is too old");
-            (!refused.is_empty()).then_some(()).ok_or("not refused")
-        })
-        .await;
-        println!("a newcomer of the older version is refused");
     }
+}
+
+impl Drop for UpgradeRun {
+    fn drop(&mut self) {
+        self.publisher.abort();
+    }
+}
+
+async fn upgrade_node_after_node(previous: &Path) {
+    let mut run = UpgradeRun::start(previous).await;
+    let previous_level = run.level().await;
+    run.roll_out("upgraded", None, previous_level).await;
+    run.roll_out("rolled back", Some(previous), previous_level).await;
+    run.roll_out("upgraded again", None, previous_level).await;
+    run.finalize().await;
+    run.roll_out("restarted", None, MAX_SUPPORTED_LEVEL).await;
+    run.crash_and_check_backlog().await;
+    run.join_old_node(previous, previous_level).await;
+}
+
+async fn upgrade_after_full_stop(outdated: &Path) {
+    let mut run = UpgradeRun::start(outdated).await;
+    let outdated_level = run.level().await;
+    run.check_refusal_among_outdated_peers(outdated).await;
+    run.upgrade_majority_after_full_stop().await;
+    run.check_refusal_of_outdated_member(outdated).await;
+    run.finalize().await;
+    run.crash_and_check_backlog().await;
+    run.join_old_node(outdated, outdated_level).await;
+}
+
+async fn upgrade_in_two_steps(outdated: &Path, previous: &Path) {
+    let mut run = UpgradeRun::start(outdated).await;
+    let outdated_level = run.level().await;
+    run.roll_out("upgraded to the previous release", Some(previous), outdated_level).await;
+    // The first node of this version finalizes the pending upgrade, because it cannot serve before that.
+    run.roll_out("upgraded", None, MIN_LEVEL).await;
+    run.crash_and_check_backlog().await;
 }
 
 #[tokio::main(worker_threads = 2)]
 pub async fn run(arguments: UpgradeArgs) {
-    let UpgradeArgs { old } = arguments;
-    let mut run = UpgradeRun::start(&old).await;
-    let old_level = run.level_on(0).await;
-    run.check(0).await;
-    println!("three nodes of the older version are ready, at the feature level {old_level}");
-    run.roll_out("upgraded", None, old_level.max(MAX_AUTOMATIC_LEVEL)).await;
-    if old_level >= MAX_AUTOMATIC_LEVEL {
-        run.roll_out("rolled back", Some(&old), old_level).await;
-        run.roll_out("upgraded again", None, old_level).await;
-    } else {
-        println!("no rollback: the level has risen above the older version's without a wait");
+    let UpgradeArgs { previous, outdated, scenarios } = arguments;
+    for scenario in scenarios {
+        println!("{scenario:?}:");
+        match scenario {
+            Scenario::Rolling => upgrade_node_after_node(&previous).await,
+            Scenario::FullStop => upgrade_after_full_stop(&outdated).await,
+            Scenario::TwoSteps => upgrade_in_two_steps(&outdated, &previous).await,
+        }
     }
-    run.finalize().await;
-    run.roll_out("restarted", None, MAX_SUPPORTED_LEVEL).await;
-    run.crash_and_check_backlog().await;
-    run.join_old_node(old, old_level).await;
 }

@@ -1,4 +1,4 @@
-//! Upgrades from an older version.
+//! Upgrades from earlier releases.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,13 +11,15 @@ use crate::step::{CpuLoad, Step, Suite, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "upgrade",
-    about: "The interfaces and data directories of earlier releases, in tests/released/",
-    about_long: "builds an older commit (--from) and upgrades a cluster under load, rolls it back, upgrades and finalizes it",
+    about: "The data and backups of all releases and the interfaces of the latest one, in tests/released/",
+    about_long: "builds the previous release (or --from) and an outdated one, and upgrades their clusters under load",
     steps,
 };
 
-/// The released version from which the upgrade starts unless `--from` is given.
-const DEFAULT_OLD_COMMIT: &str = "fefbc08";
+/// The release from which the rolling upgrade starts unless `--from` is given: 0.4.0.
+const PREVIOUS_RELEASE: &str = "f4506305";
+/// A release that is too old for a rolling upgrade: 0.2.0.
+const OUTDATED_RELEASE: &str = "fefbc08";
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = vec![released_step()];
@@ -39,8 +41,10 @@ fn test_releases(context: &StepContext<'_>) -> Result {
 }
 
 fn rolling_upgrade(context: &StepContext<'_>) -> Result {
-    let old_broker = build_commit(context, context.options.upgrade_from.as_deref().unwrap_or(DEFAULT_OLD_COMMIT))?;
-    context.run_main(context.tool("upgrade", BuildProfile::Dev)?.arg("--old").arg(old_broker))
+    let previous = build_commit(context, context.options.upgrade_from.as_deref().unwrap_or(PREVIOUS_RELEASE))?;
+    let outdated = build_commit(context, OUTDATED_RELEASE)?;
+    let mut tool = context.tool("upgrade", BuildProfile::Dev)?;
+    context.run_main(tool.arg("--previous").arg(previous).arg("--outdated").arg(outdated))
 }
 
 /// Builds the broker of `revision` below `target/xtask/upgrade`, and returns its path.
