@@ -48,7 +48,7 @@ use settings::NodeSettings;
 use sources::WarningSources;
 use warning::{ClusterWarning, MAX_WARNINGS_PER_KIND, is_near_limit};
 
-/// The path at which a node serves its [`NodeReport`] to other nodes. Earlier versions serve the part about clients.
+/// The path at which a node serves its [`NodeReport`] to other nodes.
 pub(crate) const NODE_REPORT_PATH: &str = "/client-problems";
 /// The timeout is short, because the cluster's status is polled, above all while a node fails.
 const NODE_REPORT_QUERY: NodeQuery<'static> =
@@ -56,19 +56,13 @@ const NODE_REPORT_QUERY: NodeQuery<'static> =
 /// The problems that only one node can see.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
-    /// Empty from earlier versions, which report no warnings.
-    #[serde(default)]
     node: String,
     /// Each is parsed separately, because a later version may know more kinds.
-    #[serde(default)]
     warnings: Vec<Value>,
     /// Why a certificate keeps this node from calling others, by their names. Only leaders call a node that is down.
-    #[serde(default)]
     rejected_nodes: BTreeMap<String, String>,
-    /// Missing from earlier versions.
     settings: Option<NodeSettings>,
     /// Whether the node knows of a message below `$queue/`.
-    #[serde(default)]
     has_queue_publisher: bool,
     #[serde(flatten)]
     clients: NodeClientProblems,

@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use reqwest::Method;
 use rollcall_proto::packet::QoS;
-use rollcall_simulator::scripted::faults;
 use rollcall_testkit::access::put;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
-use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::node::TestNode;
 use rollcall_testkit::wait::until;
 use serde_json::{Value, json};

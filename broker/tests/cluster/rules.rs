@@ -5,7 +5,7 @@ mod retained_state;
 use std::pin::pin;
 use std::time::Duration;
 
-use reqwest::{Method, StatusCode};
+use reqwest::Method;
 use rollcall_proto::packet::{Ack, Packet, Publish, QoS};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_testkit::access::put;

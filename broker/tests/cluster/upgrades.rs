@@ -106,16 +106,15 @@ async fn new_cluster_begins_at_the_highest_level() {
 #[apply(simulated!)]
 async fn majority_raises_the_level_and_no_node_is_ready_below_it() {
     let mut cluster = TestCluster::spawn_customized(3, &PROFILE.prepare(&[]), |_| {});
-    let apis: Vec<_> = cluster.nodes.iter().map(|node| node.api().without_response_checks()).collect();
     let deadline = Instant::now() + HANG_TIMEOUT;
     while cluster.nodes[0].log_lines("formed a cluster").is_empty() {
         assert!(Instant::now() < deadline, "no cluster forms");
         sleep(Duration::from_millis(1)).await;
     }
     cluster.nodes[2].kill();
-    for node in 0..2 {
-        cluster.nodes[node].wait_until_ready().await;
-        assert_eq!(apis[node].get("cluster?hash=false").await.unwrap()["level"], OLD_LEVEL);
+    for node in &mut cluster.nodes[..2] {
+        node.wait_until_ready().await;
+        assert_eq!(node.api().get("cluster?hash=false").await.unwrap()["level"], OLD_LEVEL);
     }
 }
 

@@ -60,7 +60,7 @@ pub(crate) struct Declaration {
     pub items: Option<Vec<Value>>,
 }
 
-/// A value in [`APPLIED_SECTION`]. Version 0.3.0 reads only the first two fields.
+/// A value in [`APPLIED_SECTION`].
 #[derive(Serialize, Deserialize)]
 struct AppliedRecord {
     /// Empty in a [`leftover_record`].

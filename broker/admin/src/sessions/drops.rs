@@ -78,9 +78,6 @@ struct InboxSummary {
 #[derive(Debug, Deserialize)]
 pub(crate) struct NodeDropsQuery {
     clientid: String,
-    /// Absent if the node that asks has version 0.2.0 or older, and would discard a response with a newer cause.
-    #[serde(default)]
-    all_causes: bool,
 }
 
 impl NodeDrops {
@@ -118,6 +115,7 @@ impl ClientDrops {
         monitoring: &NodeMonitoring,
         client_id: &ClientId,
     ) -> Result<Self, Problem> {
+        // Without `all_causes`, version 0.4.0 leaves some out.
         let path = format!("{NODE_DROPS_PATH}?all_causes=true&clientid={}", percent::encode(client_id));
         let query = NodeQuery { path_and_query: &path, timeout: NODE_DROPS_TIMEOUT };
         let nodes =
@@ -199,9 +197,7 @@ pub(crate) async fn get_node_drops(
     State(monitoring): State<Deferred<Arc<NodeMonitoring>>>,
     ApiQuery(query): ApiQuery<NodeDropsQuery>,
 ) -> Result<Json<NodeDrops>, Problem> {
-    let mut drops =
-        NodeDrops::local(cluster.get()?, router.get()?, monitoring.get()?, ClientId::parse(&query.clientid)?)?;
-    let is_newer = |cause| matches!(cause, DropCause::SessionEnded | DropCause::Cancelled | DropCause::Refused);
-    drops.records.retain(|record| query.all_causes || !is_newer(record.cause));
+    let client_id = ClientId::parse(&query.clientid)?;
+    let drops = NodeDrops::local(cluster.get()?, router.get()?, monitoring.get()?, client_id)?;
     Ok(Json(drops))
 }

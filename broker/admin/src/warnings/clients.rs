@@ -30,8 +30,7 @@ pub(super) struct NodeClientProblems {
     /// The latest cause of drops, by client id.
     causes: BTreeMap<String, DropCause>,
     takeovers: Ranking,
-    /// The fullest queue first. Missing from earlier versions.
-    #[serde(default)]
+    /// The fullest queue first.
     lagging: Vec<(String, QueueLag)>,
 }
 
