@@ -41,7 +41,8 @@ fn collect_fields(document: &Value, schema: &Value, path: &str, depth: usize, fo
         collect_fields(document, part, path, depth + 1, found);
     }
     found.extend(array_items(&schema["enum"]).map(|value| format!("{path} = {value}")));
-    for (name, field) in object_entries(&schema["properties"]) {
+    // The release itself has marked the former names of its keys as replaced. The changelog lists them.
+    for (name, field) in object_entries(&schema["properties"]).filter(|(_, field)| field["x-replaced-by"].is_null()) {
         let path = format!("{path}.{name}");
         collect_fields(document, field, &path, depth + 1, found);
         found.insert(path);
