@@ -31,6 +31,8 @@ pub enum BuildTarget {
     Tools(BuildProfile),
     /// Everything that `cargo test` runs.
     DefaultTests,
+    /// The unit tests of all libraries, also of those that `cargo test` leaves out.
+    UnitTests,
     /// Every other target.
     Everything,
 }
@@ -42,6 +44,7 @@ impl BuildTarget {
             Self::Broker(Dev) | Self::Chaos(Dev) => "build/programs",
             Self::Test(_) | Self::Tools(Dev) => "build/suites",
             Self::DefaultTests => "build/tests",
+            Self::UnitTests => "build/unit-tests",
             Self::Everything => "build/rest",
             Self::Broker(Release) | Self::Chaos(Release) | Self::Tools(Release) => "build/release",
         }
@@ -80,9 +83,14 @@ impl BuildStage {
                 BuildTarget::Tools(profile) => arguments.extend(binary_arguments("rollcall-tools", profile)),
                 BuildTarget::Test(name) => arguments.extend([vec!["--test", name]]),
                 BuildTarget::DefaultTests => return vec![vec!["test", "--no-run"]],
+                BuildTarget::UnitTests => return vec![vec!["test", "--no-run", "--lib"]],
                 // A pattern also selects the targets with `test = false`.
                 BuildTarget::Everything => {
-                    return vec![vec!["test", "--no-run"], vec!["build", "--bins", "--test", "*", "--bench", "*"]];
+                    return vec![
+                        vec!["test", "--no-run"],
+                        vec!["test", "--no-run", "--lib"],
+                        vec!["build", "--bins", "--test", "*", "--bench", "*"],
+                    ];
                 }
             }
         }
@@ -97,7 +105,7 @@ fn binary_arguments(name: &'static str, profile: BuildProfile) -> [Vec<&'static 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExecutableKind {
     Binary,
-    IntegrationTest,
+    Test,
 }
 
 /// An executable that cargo built. Steps run it directly, because `cargo test` would wait for the build lock.
@@ -115,7 +123,8 @@ impl Executable {
         let is_test = message["profile"]["test"].as_bool()?;
         let kind = match message["target"]["kind"][0].as_str()? {
             "bin" if !is_test => ExecutableKind::Binary,
-            "test" => ExecutableKind::IntegrationTest,
+            "lib" if is_test => ExecutableKind::Test,
+            "test" => ExecutableKind::Test,
             _ => return None,
         };
         Some(Self {

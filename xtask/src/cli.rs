@@ -35,7 +35,7 @@ pub struct XtaskOptions {
     /// Print the selected steps without running them
     #[arg(long)]
     pub list: bool,
-    /// The old version for `upgrade --long`
+    /// The release from which `upgrade --long` starts its rolling upgrade
     #[arg(long = "from", value_name = "COMMIT")]
     pub upgrade_from: Option<String>,
     /// Pass these to the program of the selected step, for example a test filter

@@ -101,11 +101,12 @@ impl StepContext<'_> {
         Ok(self.executable(name, ExecutableKind::Binary, profile)?.path.clone())
     }
 
-    /// Creates the command for an integration test. The step must list [`BuildTarget::Test`].
+    /// Creates the command for an integration test, or for the unit tests of a crate. The step must list
+    /// [`BuildTarget::Test`] or [`BuildTarget::UnitTests`].
     ///
     /// Fails if no test matches `filters`, because the test binary would report success.
-    pub fn integration_test(&self, user: RunAs, name: &str, filters: &[&str]) -> Result<Command> {
-        let executable = self.executable(name, ExecutableKind::IntegrationTest, BuildProfile::Dev)?;
+    pub fn test_program(&self, user: RunAs, name: &str, filters: &[&str]) -> Result<Command> {
+        let executable = self.executable(name, ExecutableKind::Test, BuildProfile::Dev)?;
         if !self.has_tests(executable, filters)? {
             return Err(self.no_tests_error(filters));
         }

@@ -22,7 +22,7 @@ mod tools;
 use clap::ValueEnum as _;
 use seeds::{RunKind, env_number, run_in_subprocess, run_procedures, run_seeds};
 
-/// How many seeds of each kind a plain `cargo test` runs.
+/// How many seeds of each kind `cargo test --test simulation` runs.
 const DEFAULT_SEED_COUNT: u64 = 2;
 /// A range of at least this many seeds must make every kind of comparison. With fewer, that is left to chance.
 const SEEDS_FOR_ALL_COMPARISONS: usize = 10;

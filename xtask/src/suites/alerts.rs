@@ -15,7 +15,7 @@ pub const SUITE: Suite = Suite {
 fn steps(form: SuiteForm) -> Vec<Step> {
     // Root mounts the small disks that the tests fill.
     let step = Step::new("tests", CpuLoad::Light, |context| {
-        context.run_main(context.integration_test(RunAs::Root, "alerts", &[])?.arg("--test-threads=1"))
+        context.run_main(context.test_program(RunAs::Root, "alerts", &[])?.arg("--test-threads=1"))
     });
     let step = step.installs(&[Requirement::Debian(&["prometheus", "prometheus-alertmanager"])]);
     vec![step.builds(&[BuildTarget::Broker(form.build_profile()), BuildTarget::Test("alerts")])]

@@ -58,7 +58,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
 }
 
 fn timing(context: &StepContext<'_>) -> Result {
-    context.run_main(context.integration_test(RunAs::Current, "timing", &[])?.args(["--test-threads=1", "--nocapture"]))
+    context.run_main(context.test_program(RunAs::Current, "timing", &[])?.args(["--test-threads=1", "--nocapture"]))
 }
 
 /// Installs the other brokers that take part, and runs the same load against each.

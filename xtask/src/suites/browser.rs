@@ -13,7 +13,7 @@ pub const REQUIREMENTS: &[Requirement] = &[Requirement::Debian(&["chromium", "mo
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let step = Step::new("tests", CpuLoad::Heavy, |context| {
-        context.run_main(context.integration_test(RunAs::Current, "browser", &[])?.arg("--test-threads=1"))
+        context.run_main(context.test_program(RunAs::Current, "browser", &[])?.arg("--test-threads=1"))
     });
     vec![step.installs(REQUIREMENTS).builds(&[BuildTarget::Broker(form.build_profile()), BuildTarget::Test("browser")])]
 }

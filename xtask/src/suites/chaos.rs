@@ -9,18 +9,16 @@ use crate::step::{CpuLoad, Step, Suite, SuiteForm};
 
 pub const SUITE: Suite = Suite {
     name: "chaos",
-    about: "Simulated clusters (6 seeds, or 32 with --all), and short runs of faults against real nodes",
+    about: "Simulated clusters (34 seeds), and short runs of faults against real nodes",
     about_long: "10,000 simulated clusters, and the runs of docs/design/chaos.md with their speed limits",
     steps,
 };
 
-/// `cargo test` runs the seeds below this one.
-const FIRST_SEED: &str = "2";
-/// How many seeds the short form runs: of most kinds, and of procedures and delayed messages. A seed of procedures costs about
-/// twice as much as another one, and `cargo test` has scripts for the subtle procedures.
-const SHORT_SEEDS: (&str, &str) = ("6", "0");
-/// The same with `--all`. These seeds aim a fault at every step of a split, and take a fifth of the whole run.
-const THOROUGH_SEEDS: (&str, &str) = ("32", "6");
+/// How many seeds of most kinds the short form runs. These aim a fault at every step of a split.
+const SHORT_SEEDS: &str = "34";
+/// The same for procedures and delayed messages. A seed of procedures costs about twice as much as another one, and the
+/// subtle procedures have scripts too.
+const SHORT_PROCEDURE_SEEDS: &str = "8";
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let mut steps = match form {
@@ -86,7 +84,7 @@ fn chaos_step(form: SuiteForm, name: &'static str, load: CpuLoad, arguments: &'s
 fn simulation(form: SuiteForm) -> Step {
     let step = Step::new("simulation", CpuLoad::Full, move |context| {
         let mut test = match form {
-            SuiteForm::Short => context.integration_test(RunAs::Current, "simulation", &["every_seed"])?,
+            SuiteForm::Short => context.test_program(RunAs::Current, "simulation", &[])?,
             SuiteForm::Long => {
                 let mut cargo = context.cargo();
                 cargo.args(["test", "--profile=bench", "-p=rollcall-chaos", "--test=simulation", "--", "every_seed"]);
@@ -94,14 +92,10 @@ fn simulation(form: SuiteForm) -> Step {
             }
         };
         if std::env::var_os("ROLLCALL_SEEDS").is_none() {
-            let (seeds, procedure_seeds) = if context.options.all { THOROUGH_SEEDS } else { SHORT_SEEDS };
-            test.env("ROLLCALL_SEEDS", form.pick(seeds, "10000"));
+            test.env("ROLLCALL_SEEDS", form.pick(SHORT_SEEDS, "10000"));
             if form == SuiteForm::Short {
-                test.env("ROLLCALL_MAX_PROCEDURE_SEEDS", procedure_seeds);
+                test.env("ROLLCALL_MAX_PROCEDURE_SEEDS", SHORT_PROCEDURE_SEEDS);
             }
-        }
-        if std::env::var_os("ROLLCALL_FIRST_SEED").is_none() {
-            test.env("ROLLCALL_FIRST_SEED", FIRST_SEED);
         }
         context.run_main(test.arg("--nocapture"))
     });

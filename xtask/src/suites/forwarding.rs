@@ -36,17 +36,17 @@ fn steps(form: SuiteForm) -> Vec<Step> {
 }
 
 fn all_tests(context: &StepContext<'_>) -> Result {
-    context.run_main(context.integration_test(RunAs::Current, "forwarding", &[])?.arg("--test-threads=2"))
+    context.run_main(context.test_program(RunAs::Current, "forwarding", &[])?.arg("--test-threads=2"))
 }
 
 fn kafka_with_kills(context: &StepContext<'_>) -> Result {
     let kafka = KafkaBroker::start(context)?;
-    let mut test = context.integration_test(RunAs::Current, "forwarding", &["kafka::"])?;
+    let mut test = context.test_program(RunAs::Current, "forwarding", &["kafka::"])?;
     test.envs(kafka.environment()).envs([("MESSAGES", "1000000"), ("KILLS", "9"), ("KILL_SECONDS", "20")]);
     context.run_main(test.args(["--nocapture", "--test-threads=1"]))
 }
 
 fn postgres_outage(context: &StepContext<'_>) -> Result {
-    let mut test = context.integration_test(RunAs::Current, "forwarding", &["after_an_outage"])?;
+    let mut test = context.test_program(RunAs::Current, "forwarding", &["after_an_outage"])?;
     context.run_main(test.env("OUTAGE_SECONDS", "300").arg("--nocapture"))
 }

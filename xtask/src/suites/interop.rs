@@ -19,7 +19,7 @@ const PACKAGES: &[&str] =
 
 fn steps(form: SuiteForm) -> Vec<Step> {
     let step = Step::new("tests", CpuLoad::Heavy, |context| {
-        context.run_main(context.integration_test(RunAs::Root, "interop", &[])?.arg("--test-threads=2"))
+        context.run_main(context.test_program(RunAs::Root, "interop", &[])?.arg("--test-threads=2"))
     });
     let step = step.installs(&[Requirement::Debian(PACKAGES)]);
     let broker = BuildTarget::Broker(form.build_profile());

@@ -37,7 +37,7 @@ pub fn released_step() -> Step {
 }
 
 fn test_releases(context: &StepContext<'_>) -> Result {
-    context.run_main(&mut context.integration_test(RunAs::Current, "released", &[])?)
+    context.run_main(&mut context.test_program(RunAs::Current, "released", &[])?)
 }
 
 fn rolling_upgrade(context: &StepContext<'_>) -> Result {
