@@ -8,6 +8,7 @@ mod former_cluster;
 mod marker;
 mod meta;
 mod repair;
+mod served_level;
 
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -23,6 +24,7 @@ pub use error::{DataDirError, DataDirIdentity};
 pub use former_cluster::FormerCluster;
 use meta::{CURRENT_FORMAT, DataDirMeta};
 pub use repair::RepairMarker;
+pub use served_level::{has_served_at_level, record_served_level};
 
 const LOCK_FILE: &str = "lock";
 const META_FILE: &str = "meta";
@@ -137,11 +139,6 @@ impl DataDir {
     /// Returns the node's random id, which stays the same for as long as the node keeps this directory.
     pub fn node_id(&self) -> u64 {
         self.node_id
-    }
-
-    /// Returns whether `path` is a data directory of an earlier format. It changes nothing.
-    pub fn has_earlier_format(path: &Path) -> bool {
-        read_meta(path).is_ok_and(|meta| meta.format < CURRENT_FORMAT)
     }
 
     /// Durably records the current format, after which earlier versions refuse the directory. Call it before writing a
@@ -384,7 +381,7 @@ mod tests {
         let tmp = tempfile::tempdir().unwrap();
         write_meta(tmp.path(), &DataDirMeta { format: 1, node_id: 7, identity: identity() }).unwrap();
         let dir = DataDir::open(tmp.path(), &identity(), 8).unwrap();
-        assert!(DataDir::has_earlier_format(tmp.path()));
+        assert_eq!(read_meta(tmp.path()).unwrap().format, 1);
         dir.raise_format().unwrap();
         let expected = DataDirMeta { format: CURRENT_FORMAT, node_id: 7, identity: identity() };
         assert_eq!(read_meta(tmp.path()).unwrap(), expected);

@@ -34,7 +34,8 @@ pub use body_files::{
 };
 pub use data_dir::{
     DataDir, DataDirError, DataDirIdentity, FormerCluster, RepairMarker, data_dir_bytes, data_dir_fingerprint,
-    data_entries, discard_if_relocated, is_data_dir_empty, node_entries, record_location,
+    data_entries, discard_if_relocated, has_served_at_level, is_data_dir_empty, node_entries, record_location,
+    record_served_level,
 };
 pub use disk::is_unreadable_content;
 pub use disk_space::{DiskReserve, DiskSpace};

@@ -129,6 +129,8 @@ async fn node_exits_beside_an_outdated_peer_before_it_changes_its_disk() {
     sleep(CHECK_TIME).await;
 
     let node = &mut cluster.nodes[1];
+    // No earlier release has written this file.
+    fs::remove_file(node.spec.data_dir.join("level")).unwrap();
     let before = read_all_files(&node.spec.data_dir);
     node.spawn();
     assert!(!node.wait_for_exit(HANG_TIMEOUT).await.success());
@@ -143,10 +145,13 @@ async fn running_cluster_refuses_an_outdated_peer_and_its_nodes_still_restart() 
     fs::remove_dir_all(&cluster.nodes[2].spec.data_dir).unwrap();
     faults::set_feature_level(&cluster.nodes[2].spec, Some(OLD_LEVEL - 1));
     cluster.nodes[2].spawn();
-    sleep(4 * CHECK_TIME).await;
+    sleep(CHECK_TIME).await;
     assert!(!cluster.nodes[2].log_lines("its version is too old").is_empty());
-    stop(&mut cluster, 0).await;
-    start_version(&mut cluster, 0, OLD_LEVEL).await;
+    cluster.nodes[..2].iter_mut().for_each(|node| node.kill());
+    cluster.nodes[..2].iter_mut().for_each(|node| node.spawn());
+    for node in &mut cluster.nodes[..2] {
+        node.wait_until_ready().await;
+    }
 }
 
 #[apply(simulated!)]

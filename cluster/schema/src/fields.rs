@@ -190,9 +190,9 @@ impl shard::DeadLetterReason {
 }
 
 impl node::PingReply {
-    /// Returns whether the node counts as a replica of a group of which it is a voter. An older version always does.
+    /// Returns whether the node counts as a replica of a group of which it is a voter.
     pub fn has_caught_up(&self, group: GroupId) -> bool {
-        self.caught_up.as_ref().is_none_or(|caught_up| caught_up.groups.contains(&group.0))
+        self.caught_up.as_ref().is_some_and(|caught_up| caught_up.groups.contains(&group.0))
     }
 }
 

@@ -1,16 +1,19 @@
 //! Keeps a node from starting among peers that are [too old](crate::transport::outdated) for a rolling upgrade.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use rollcall_schema::ids::NodeId;
+use rollcall_schema::ids::{NodeEpoch, NodeId};
 use rollcall_state::roster::level::MIN_LEVEL;
-use rollcall_storage::DataDir;
+use rollcall_storage::{has_served_at_level, is_data_dir_empty, record_served_level};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::ClusterStartError;
 use crate::membership::hello::hello;
+use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
 use crate::transport::outdated::is_outdated;
 use crate::transport::peers::PeerConnections;
@@ -33,9 +36,12 @@ pub(super) async fn check_peer_versions(
     config: &ClusterNodeConfig,
     peers: &PeerConnections,
 ) -> Result<(), ClusterStartError> {
+    if has_served_at_level(&config.data_dir, MIN_LEVEL) {
+        return Ok(());
+    }
     let mut addresses: BTreeSet<String> = config.peers.iter().cloned().collect();
-    // Opening this directory would lock the former version out. Any other members call once per election timeout.
-    if config.lacks_peers() && DataDir::has_earlier_format(&config.data_dir) {
+    // The members are listed only in the log, and `cluster.peers` may lack some. They call once per election timeout.
+    if !is_data_dir_empty(&config.data_dir).unwrap_or(true) {
         sleep(config.election_timeout * 3 / 2).await;
         addresses.extend(peers.callers().addresses());
     }
@@ -53,6 +59,17 @@ pub(super) async fn check_peer_versions(
     match outdated.first() {
         Some(address) => Err(ClusterStartError::OutdatedPeer { address: (*address).to_owned() }),
         None => Ok(()),
+    }
+}
+
+/// Waits until this node is up, and then spares its later starts the check. A cluster that has left an outdated member behind
+/// must come back after a power cut, although no peer can vouch for it then.
+pub(super) async fn record_upgrade(data_dir: PathBuf, mut epoch: watch::Receiver<NodeEpoch>) {
+    if epoch.wait_for(|epoch| *epoch != NodeEpoch(0)).await.is_err() {
+        return;
+    }
+    if let Err(error) = run_blocking(move || record_served_level(&data_dir, MIN_LEVEL)).await.flatten() {
+        tracing::warn!(%error, "failed to record the feature level in the data directory");
     }
 }
 
