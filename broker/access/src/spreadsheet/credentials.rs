@@ -55,7 +55,7 @@ const USERNAME_COLUMNS: &[&str] = &[
     "sn",
     "email",
 ];
-/// Words for "password". A column's name may have more around them, as `mqtt_password` and `Password (plain)` do.
+/// Words for "password". A column's name may have [`PASSWORD_QUALIFIERS`] around them.
 const PASSWORD_WORDS: &[&str] = &[
     "password",
     "passwd",
@@ -73,6 +73,32 @@ const PASSWORD_WORDS: &[&str] = &[
     "密钥",
     "パスワード",
     "devicesecret",
+];
+/// What the name of a password column may have besides a word for "password" and a hash function, as `mqtt_password` and
+/// `Password (plain)` do. With anything else, as in `password_expires`, the column may only be about the password.
+const PASSWORD_QUALIFIERS: &[&str] = &[
+    "mqtt",
+    "user",
+    "device",
+    "client",
+    "login",
+    "account",
+    "initial",
+    "plain",
+    "clear",
+    "text",
+    "hashed",
+    "hash",
+    "digest",
+    "bcrypt",
+    "scrypt",
+    "encrypted",
+    "crypted",
+    "crypt",
+    "encoded",
+    "enc",
+    "salted",
+    "hex",
 ];
 /// Names of the password column that are too short, or too common as passwords, to identify a header alone.
 const SECRET_COLUMNS: &[&str] = &[
@@ -108,6 +134,8 @@ pub enum ExportedValueError {
     Null(&'static str),
     #[error("the {0} has a backslash that may be a database's escape: export the table with commas, not tabs")]
     Escaped(&'static str),
+    #[error("the {0} is a number that a spreadsheet has rounded: format its column as text, and enter it again")]
+    Rounded(&'static str),
 }
 
 /// Returns the index of the only column that `is_match` accepts, if there is one. `role` names it in the error.
@@ -146,7 +174,9 @@ pub fn secret_column(columns: &[String]) -> Result<Option<usize>, AmbiguousColum
 }
 
 fn may_be_secret_column(column: &str) -> bool {
-    (has_password_word(column) && !is_salt_column(column)) || SECRET_COLUMNS.contains(&column)
+    let known_words = PASSWORD_WORDS.iter().chain(HASH_FUNCTIONS).chain(PASSWORD_QUALIFIERS);
+    let is_only_known_words = || known_words.fold(column.to_owned(), |rest, word| rest.replace(word, "")).is_empty();
+    (has_password_word(column) && is_only_known_words()) || SECRET_COLUMNS.contains(&column)
 }
 
 /// Returns whether a column has salts, as `salt` and `password_salt` do.
@@ -156,7 +186,7 @@ pub fn is_salt_column(column: &str) -> bool {
 
 /// Returns whether the name of a password column says that its values are not the passwords themselves.
 pub fn is_hash_column(column: &str) -> bool {
-    ["hash", "digest", "crypt", "encoded", "salted"].iter().chain(HASH_FUNCTIONS).any(|word| column.contains(word))
+    ["hash", "digest", "crypt", "enc", "salted"].iter().chain(HASH_FUNCTIONS).any(|word| column.contains(word))
 }
 
 /// Returns whether a cell is what a database client or a data tool writes for a missing value.
@@ -176,6 +206,10 @@ pub fn check_exported_value(cell: &str, role: &'static str, separator: char) -> 
     // MySQL and PostgreSQL write these between tabs, where a spreadsheet means the backslash literally.
     if separator == '\t' && [r"\\", r"\t", r"\n", r"\r", r"\0"].iter().any(|escape| cell.contains(escape)) {
         return Err(ExportedValueError::Escaped(role));
+    }
+    // Some languages write a decimal comma.
+    if cell.contains("E+") && cell.replace(',', ".").parse::<f64>().is_ok() {
+        return Err(ExportedValueError::Rounded(role));
     }
     Ok(())
 }
@@ -214,15 +248,20 @@ pub fn ambiguous_line(table: &CsvTable<'_>) -> Option<usize> {
 }
 
 fn has_password_word(column: &str) -> bool {
-    let has_other_digit = HASH_FUNCTIONS.iter().all(|name| !column.contains(name)) && has_digit(column);
-    !has_other_digit && PASSWORD_WORDS.iter().any(|word| column.contains(word))
+    !has_other_digit(column) && PASSWORD_WORDS.iter().any(|word| column.contains(word))
 }
 
-/// Returns whether the row has a known column name, and no digits in any cell.
+/// Returns whether a column's name has a digit that does not belong to the name of a hash function.
+fn has_other_digit(column: &str) -> bool {
+    HASH_FUNCTIONS.iter().all(|name| !column.contains(name)) && has_digit(column)
+}
+
+/// Returns whether the row has a known column name, and no digits that would mark a password.
 fn has_column_names(row: &CsvRow<'_>) -> bool {
     let columns = row.column_names();
     let has_name = has_name_column(&columns) || columns.iter().any(|column| has_password_word(column));
-    has_name && !columns.iter().any(|column| has_digit(column))
+    let is_literal = columns.iter().any(|column| column == "username");
+    is_literal || (has_name && !columns.iter().any(|column| has_other_digit(column)))
 }
 
 /// Returns whether the first row has only words, although all others have digits in their passwords, and either digits
@@ -286,6 +325,29 @@ mod tests {
             (Some(2), Some(1)),
             "eve would be skipped as a title"
         );
+    }
+
+    #[test]
+    fn column_about_passwords_is_not_taken_for_them() {
+        for about in ["password_changed", "password_expires", "has_password", "Password hint", "password_salt"] {
+            let text = format!("username,credential,{about}\nk1,s3cret,t");
+            assert_eq!(header_and_ambiguous_lines(&text), (None, Some(1)), "{about}");
+        }
+    }
+
+    #[test]
+    fn header_with_digits_is_no_login() {
+        for header in ["username,sha256", "user,pw_sha256", "username,pw1"] {
+            assert_eq!(header_and_ambiguous_lines(&format!("{header}\neve,abc")), (None, Some(1)), "{header}");
+        }
+    }
+
+    #[test]
+    fn rounded_number_is_refused() {
+        for cell in ["1.23457E+11", "1,23457E+11", "1E+12"] {
+            assert_eq!(check_exported_value(cell, "password", ';'), Err(ExportedValueError::Rounded("password")));
+        }
+        assert_eq!(check_exported_value("xE+1", "password", ';'), Ok(()));
     }
 
     #[test]

@@ -131,13 +131,15 @@ fn has_shell_variable(path: &str, secret: &str) -> bool {
     is_shell_variable(secret) || (has_parts && secret.split([' ', ':', '@', '=', '&', '/']).any(is_shell_variable))
 }
 
-/// Recognizes `$NAME`, `${NAME}`, `$env:NAME` and `%NAME%`. The name is in capitals or has an underscore, unlike in `$ecret`.
+/// Recognizes `$NAME`, `${NAME}`, `$env:NAME` and `%NAME%`. The name is in capitals, has an underscore or says what it
+/// holds, unlike in `$ecret`.
 fn is_shell_variable(text: &str) -> bool {
     let forms = [("${", "}"), ("$env:", ""), ("$", ""), ("%", "%")];
     forms.iter().filter_map(|(start, end)| text.strip_prefix(start)?.strip_suffix(end)).any(|name| {
         let is_identifier = name.starts_with(|first: char| first.is_ascii_alphabetic())
             && name.chars().all(|character| character.is_ascii_alphanumeric() || character == '_');
-        is_identifier && (name.contains('_') || !name.contains(char::is_lowercase))
+        let says_secret = ["password", "secret", "token"].iter().any(|word| name.to_lowercase().contains(word));
+        is_identifier && (says_secret || name.contains('_') || !name.contains(char::is_lowercase))
     })
 }
 
@@ -225,7 +227,9 @@ mod tests {
 
     #[test]
     fn shell_variable_is_no_secret() {
-        for secret in ["$PUMP_PASSWORD", "$PASSWORD", "$pump_password", "${PUMP}", "%PUMP%", "$env:PUMP"] {
+        for secret in
+            ["$PUMP_PASSWORD", "$PASSWORD", "$pump_password", "$pumpPassword", "${PUMP}", "%PUMP%", "$env:PUMP"]
+        {
             assert!(check_literal("password", secret).is_err(), "{secret}");
         }
         assert!(check_literal("headers.authorization", "Bearer ${TOKEN}").is_err());

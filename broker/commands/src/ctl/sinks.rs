@@ -226,7 +226,7 @@ impl SinkArgs {
         let columns = self.column.iter().cloned().collect();
         let mut entry = json!(SinkRequest { options: self, r#type: kind, url, columns, secret });
         if let Some(fields) = entry.as_object_mut() {
-            // Leave out empty fields, because an older node rejects unknown fields even if they are empty.
+            // Leave out empty fields, so that the node's defaults apply.
             fields.retain(|_, value| ![json!(null), json!(false), json!([]), json!({})].contains(value));
         }
         Ok(entry)
