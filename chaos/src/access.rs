@@ -36,7 +36,7 @@ pub struct AccessArgs {
     #[command(flatten)]
     load: AccessLoadArgs,
     /// Maximum cost with users and policies, as a multiple of the cost without them.
-    #[arg(long, alias = "most", default_value_t = 1.1)]
+    #[arg(long, default_value_t = 1.1)]
     max_ratio: f64,
 }
 

@@ -34,7 +34,7 @@ pub struct FailoverArgs {
     #[arg(long, default_value_t = 5)]
     partitions: u16,
     /// Seconds within which 99 % of the clients must have reconnected.
-    #[arg(long, alias = "most", default_value_t = 2.0)]
+    #[arg(long, default_value_t = 2.0)]
     max_reconnect_secs: f64,
 }
 

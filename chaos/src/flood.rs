@@ -44,7 +44,7 @@ pub struct FloodArgs {
     #[arg(long)]
     light: bool,
     /// Milliseconds that the flood may add to the 99th percentile of valid logins.
-    #[arg(long, alias = "most-ms", default_value_t = 100)]
+    #[arg(long, default_value_t = 100)]
     max_slowdown_ms: u64,
 }
 

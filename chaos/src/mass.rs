@@ -69,7 +69,7 @@ pub struct MassArgs {
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [CrashScope::Clients, CrashScope::Node])]
     deaths: Vec<CrashScope>,
     /// Maximum latency of a connect on another node meanwhile, in milliseconds.
-    #[arg(long, alias = "most-ms", default_value_t = 200)]
+    #[arg(long, default_value_t = 200)]
     max_connect_ms: u64,
 }
 

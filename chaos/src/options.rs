@@ -1,9 +1,7 @@
 //! The command-line options that all commands share for starting their cluster.
 
 use std::path::PathBuf;
-use std::process::Command;
 
-use anyhow::{Context as _, ensure};
 use clap::Args;
 
 use crate::cluster::{ClusterLayout, ClusterSetup, DiskMode};
@@ -31,17 +29,6 @@ impl ClusterArgs {
     /// Returns the command's `own` settings followed by those from `--set`, which therefore win.
     pub fn settings(&self, own: &[&str]) -> Vec<String> {
         own.iter().map(|setting| (*setting).to_owned()).chain(self.settings.iter().cloned()).collect()
-    }
-
-    /// Returns whether the broker binary has a setting with this name. Older releases refuse to start with unknown ones.
-    ///
-    /// # Errors
-    /// Fails if the binary cannot print its configuration.
-    pub fn broker_has_setting(&self, name: &str) -> anyhow::Result<bool> {
-        let output = Command::new(&self.rollcall).arg("config").env_clear().output();
-        let output = output.with_context(|| format!("failed to run {}", self.rollcall.display()))?;
-        ensure!(output.status.success(), "`rollcall config` failed: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(String::from_utf8_lossy(&output.stdout).contains(name))
     }
 
     /// Returns a cluster setup without disk, clock or network faults.

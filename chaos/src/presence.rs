@@ -16,8 +16,6 @@ use crate::load::recorded::clean_connect;
 use crate::mqtt::link::MqttConnection;
 use crate::mqtt::wire::MqttVersion;
 
-/// A setting that only brokers with a presence history have.
-pub const MARKER_SETTING: &str = "flapping_window";
 /// The grace of clients that are in no group with a grace.
 pub const DEFAULT_GRACE: Duration = Duration::from_secs(3);
 /// The grace of the clients with [`LONG_GRACE_PREFIX`].

@@ -52,7 +52,7 @@ pub struct RollingArgs {
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: u32,
     /// Seconds within which 99 % of the clients must have reconnected.
-    #[arg(long, alias = "most", default_value_t = 2.0)]
+    #[arg(long, default_value_t = 2.0)]
     max_reconnect_secs: f64,
     /// Random seed for the publishers and subscribers with persistent sessions.
     #[arg(long)]

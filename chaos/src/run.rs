@@ -32,14 +32,13 @@ pub use profile::RunProfile;
 pub use recovery::format_percentiles;
 pub use scenario::{BASE_SETTINGS, LARGE_INBOX_SETTINGS, Scenario, StreamLoad};
 
+use crate::check;
 use crate::cluster::{ClusterSetup, DiskMode, ProcessCluster};
 use crate::durable::workload::DurableWorkload;
 use crate::history::{RunHistory, RunRecorder};
-use crate::load::delayed;
 use crate::options::ClusterArgs;
 use crate::run::clients::ClientKind;
 use crate::run::schedule::{FaultKind, FaultSchedule};
-use crate::{check, presence, shared_groups};
 
 /// No fault lasts longer than the run's duration divided by this.
 const MAX_FAULT_SHARE_DIVISOR: u32 = 4;
@@ -111,7 +110,7 @@ pub struct RunArgs {
 /// # Errors
 /// Fails if a promise is violated, a node panics, or too little happens to prove anything.
 pub async fn run(arguments: &RunArgs) -> anyhow::Result<()> {
-    let mut scenario = Scenario::new(arguments)?;
+    let scenario = Scenario::new(arguments)?;
     let seed = arguments.seed.unwrap_or_else(rand::random);
     let duration = scenario.duration;
     if !arguments.ports.is_empty() {
@@ -120,19 +119,6 @@ pub async fn run(arguments: &RunArgs) -> anyhow::Result<()> {
     }
     println!("chaos: seed {seed}, {:.0} s of faults, {} nodes", duration.as_secs_f64(), scenario.nodes);
 
-    if !arguments.options.broker_has_setting(presence::MARKER_SETTING)? {
-        println!("chaos: left out here: P15, as this broker has no presence history");
-        scenario.disable_presence();
-    }
-    if scenario.declares_shared_group && !arguments.options.broker_has_setting(shared_groups::MARKER_SETTING)? {
-        println!("chaos: left out here: the declared group of P16, as this broker cannot declare groups");
-        scenario.declares_shared_group = false;
-    }
-    let has_delayed_clients = scenario.clients.contains(&ClientKind::Delayed);
-    if has_delayed_clients && !arguments.options.broker_has_setting(delayed::MARKER_SETTING)? {
-        println!("chaos: left out here: P20, as this broker cannot delay messages");
-        scenario.clients.retain(|kind| *kind != ClientKind::Delayed);
-    }
     let mut layout = scenario.layout();
     layout.settings.extend(arguments.options.settings(&[]));
     let setup = ClusterSetup {

@@ -22,8 +22,6 @@ use crate::load::listener::PersistentSubscriber;
 use crate::shared_groups::consumer_slot::{ANCHOR_CLIENT_ID, ConsumerSlot};
 use crate::shared_groups::group::{ConsumerScale, GroupKind, GroupUnderTest, MAX_CONSUMERS};
 
-/// A setting that only brokers with group queues have.
-pub const MARKER_SETTING: &str = "max_deliveries";
 /// The connections that the clients need on average. At peaks they use the headroom of the run.
 pub const AVERAGE_CONNECTIONS: usize = PUBLISHER_COUNT + MAX_CONSUMERS + mixed::MEMBER_ROLES.len();
 const PUBLISHER_COUNT: usize = 5;

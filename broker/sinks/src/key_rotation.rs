@@ -85,7 +85,7 @@ pub fn key_warning(sinks: &SinkManager) -> Option<String> {
     let mut others = nodes_without_key(&roster, &id);
     others.retain(|name| *name != sinks.cluster().config().node_name);
     let outdated = find_sink(sinks, |sink| sinks.cipher.needs_previous_key(sink));
-    // Earlier versions report no key, even if they have one.
+    // A node that has just been upgraded or added may not have reported its key yet.
     let is_known =
         outdated.is_some() || others.iter().any(|name| roster.registry().get(KEY_IDS_SECTION, name).is_some());
     if is_known && !others.is_empty() {

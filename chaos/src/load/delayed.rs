@@ -18,8 +18,6 @@ use crate::load::{DELIVERY_TIMEOUT, LoadContext};
 use crate::mqtt::link::{ConnectionError, MqttConnection};
 use crate::mqtt::wire::{self, InboundPacket, MqttVersion, PublishPacket};
 
-/// A broker that has this setting can delay messages.
-pub const MARKER_SETTING: &str = "delayed_publishing";
 /// The setting that all nodes need.
 pub const NODE_SETTING: &str = "listeners.tcp.delayed_publishing=true";
 pub const PUBLISHER_COUNT: usize = 2;

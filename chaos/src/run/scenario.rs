@@ -64,12 +64,6 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// Leaves out P15 and its clients, for a broker that has no presence history.
-    pub fn disable_presence(&mut self) {
-        self.checks_presence = false;
-        self.clients.retain(|kind| !kind.needs_presence());
-    }
-
     /// Returns the cluster that the clients and faults need.
     pub fn layout(&self) -> ClusterLayout {
         let mut settings = BASE_SETTINGS.map(String::from).to_vec();

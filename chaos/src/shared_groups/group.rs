@@ -22,7 +22,7 @@ const SCALE_TO_ZERO_PROBABILITY: f64 = 0.2;
 pub enum GroupKind {
     /// It is declared with the strategy `client`, and its members have clean sessions.
     Declared,
-    /// Its members have persistent sessions. This needs no route or setting, so it also runs against older releases.
+    /// Its members have persistent sessions.
     Undeclared,
     /// It has bad messages and members of every kind, and its declaration keeps changing. Its strategy is `topic`.
     Mixed,

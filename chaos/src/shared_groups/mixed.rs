@@ -9,7 +9,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use serde_json::{Value, json};
 
-use crate::api::{AdminApi, Method, StatusCode};
+use crate::api::{AdminApi, Method};
 use crate::history::shared_group::{JobId, StoredJobs};
 use crate::shared_groups::group::GroupUnderTest;
 
@@ -63,14 +63,9 @@ async fn declare(api: &AdminApi, node: usize, rng: &mut SmallRng) -> anyhow::Res
         "ack_timeout": format!("{}ms", rng.random_range(500..2_000)),
         "max_deliveries": rng.random_range(2..5),
         "max_messages": rng.random_range(500_000..1_000_000),
+        "retry_backoff": format!("{}ms", rng.random_range(0..300)),
     });
-    let mut with_backoff = declaration.clone();
-    with_backoff["retry_backoff"] = json!(format!("{}ms", rng.random_range(0..300)));
-    match api.send(node, Method::PUT, GROUP_PATH, Some(&with_backoff)).await? {
-        (StatusCode::NO_CONTENT, _) => Ok(()),
-        // Older releases have no backoff.
-        _ => api.put(node, GROUP_PATH, &declaration).await,
-    }
+    api.put(node, GROUP_PATH, &declaration).await
 }
 
 /// Changes and deletes the declaration, until the clients of the run must finish.

@@ -25,7 +25,7 @@ pub struct BacklogArgs {
     #[arg(long, default_value_t = 64)]
     inbox_memory: u64,
     /// Maximum memory of a node, in MiB.
-    #[arg(long, alias = "most-memory", default_value_t = 1_024)]
+    #[arg(long, default_value_t = 1_024)]
     max_memory_mib: u64,
 }
 

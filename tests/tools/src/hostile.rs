@@ -38,10 +38,10 @@ pub struct HostileArgs {
     #[arg(long, default_value_t = 20)]
     seconds: u64,
     /// Maximum p99 latency, as a multiple of the p99 without other clients.
-    #[arg(long, alias = "most-slower", default_value_t = 4.0)]
+    #[arg(long, default_value_t = 4.0)]
     max_slowdown: f64,
     /// Maximum memory of the broker, in MiB.
-    #[arg(long, alias = "most-memory", default_value_t = 3_072)]
+    #[arg(long, default_value_t = 3_072)]
     max_memory_mib: u64,
 }
 

@@ -31,7 +31,7 @@ pub struct ReconnectsArgs {
     #[arg(long, default_value_t = 10)]
     outage: u64,
     /// Seconds after the outage within which all devices must have reconnected.
-    #[arg(long, alias = "most", default_value_t = 60)]
+    #[arg(long, default_value_t = 60)]
     max_reconnect_secs: u64,
 }
 

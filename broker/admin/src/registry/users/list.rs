@@ -18,7 +18,7 @@ use crate::paging::{List, ListQuery};
 use crate::problem::Problem;
 use crate::registry::access_state::AccessState;
 use crate::registry::{MAX_ENTRIES_SCANNED_PER_SEARCH, filter_page, list_entries};
-use crate::responses::{BadRequest, ClusterUnavailable};
+use crate::responses::{BadRequest, ClusterUnavailable, StateConflict};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -45,7 +45,7 @@ pub(crate) struct ListUsersQuery {
     get, operation_id = "users", path = "/api/v1/users", tag = "access", params(ListUsersQuery),
     responses(
         (status = 200, description = "One page of the list", body = List<MqttUserView>),
-        BadRequest, ClusterUnavailable,
+        BadRequest, StateConflict, ClusterUnavailable,
     )
 )]
 pub(crate) async fn list_users(
