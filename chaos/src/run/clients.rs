@@ -79,20 +79,6 @@ pub enum ClientKind {
 }
 
 impl ClientKind {
-    /// Whether these clients only make sense with a broker that keeps a presence history.
-    pub fn needs_presence(self) -> bool {
-        matches!(
-            self,
-            Self::Absentees
-                | Self::LimitedGroup
-                | Self::PresenceReaders
-                | Self::EventSink
-                | Self::Rules
-                | Self::Commands
-                | Self::Tenants
-        )
-    }
-
     /// Whether these clients rely on the slow authenticator and authorizer, which only the simulator has.
     pub fn needs_slow_access_control(self) -> bool {
         matches!(self, Self::Impatient | Self::Held)

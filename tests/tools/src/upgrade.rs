@@ -118,6 +118,12 @@ async fn data_checksums(node: &TestNode) -> BTreeSet<String> {
     String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect()
 }
 
+/// Returns the highest feature level that a node's version supports.
+async fn supported_level(node: &TestNode) -> Option<u64> {
+    let status = node.api().without_response_checks().get("cluster").await.expect("failed to get the status");
+    status["upgrade"]["level"].as_u64().or(status["level"].as_u64())
+}
+
 async fn wait_for_log_line(node: &TestNode, text: &str) {
     until(&format!("{} logs {text:?}", node.spec.name), STEP_TIMEOUT, || async {
         if node.log_lines(text).is_empty() { Err("not logged") } else { Ok(()) }
@@ -177,7 +183,14 @@ impl UpgradeRun {
         let acknowledged = self.acknowledged.lock().await;
         assert!(acknowledged.len() > before, "no message is acknowledged any more");
         receive(self.cluster.nodes[node].mqtt(), CONSUMER_CLIENT_ID, &acknowledged, &mut self.consumed).await;
-        wait_for_identical_states(self.serving_nodes()).await;
+        // Versions that support different levels may serialize the same state differently.
+        let mut supported_levels = BTreeSet::new();
+        for node in self.serving_nodes() {
+            supported_levels.insert(supported_level(node).await);
+        }
+        if supported_levels.len() == 1 {
+            wait_for_identical_states(self.serving_nodes()).await;
+        }
     }
 
     async fn drain(&mut self, index: usize) {
