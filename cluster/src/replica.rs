@@ -415,20 +415,17 @@ impl RosterReplica {
     /// Adopts the epoch that this node's own `NodeUp` was granted. It must happen while that entry is applied, because
     /// the next one may end the epoch again.
     ///
-    /// An epoch below [`MIN_LEVEL`] only serves to raise the level. Every write needs an epoch, so no other code ever meets
-    /// a lower level.
+    /// Below [`MIN_LEVEL`], that waits for the batch in which the node raises the level. Every other write needs the adopted
+    /// epoch, so no other code ever meets a lower level.
     fn adopt_granted_epoch(&self, batch: &RosterBatch, outcomes: &[RosterOutcome]) {
-        if batch.node_epoch != 0 || !self.pending.is_in_flight(NodeEpoch(0), batch.number) {
-            return;
-        }
-        if self.roster().level() < MIN_LEVEL {
-            return;
-        }
-        for outcome in outcomes {
-            if let Some(roster_outcome::Kind::NodeEpoch(granted)) = &outcome.kind {
-                self.up_since_ns.store(boottime().as_nanos(), Ordering::Release);
-                self.epoch.send_replace(granted.epoch());
-            }
+        let Some(epoch) = epoch_started_by(batch, outcomes) else { return };
+        let may_serve = {
+            let roster = self.roster();
+            roster.level() >= MIN_LEVEL && roster.nodes().is_current(self.me, epoch)
+        };
+        if may_serve && self.pending.is_in_flight(batch.node_epoch(), batch.number) {
+            self.up_since_ns.store(boottime().as_nanos(), Ordering::Release);
+            self.epoch.send_replace(epoch);
         }
     }
 
@@ -527,6 +524,18 @@ impl ReplicatedState for RosterReplica {
         self.install_roster(roster, will_recipients, index);
         Ok(())
     }
+}
+
+/// Returns the epoch that a batch has been granted, or in which it raises the level up to [`MIN_LEVEL`].
+fn epoch_started_by(batch: &RosterBatch, outcomes: &[RosterOutcome]) -> Option<NodeEpoch> {
+    if batch.node_epoch == 0 {
+        return outcomes.iter().find_map(|outcome| match &outcome.kind {
+            Some(roster_outcome::Kind::NodeEpoch(granted)) => Some(granted.epoch()),
+            _ => None,
+        });
+    }
+    let first = batch.commands.first()?.kind.as_ref()?;
+    matches!(first, roster_command::Kind::RaiseLevel(raise) if raise.level <= MIN_LEVEL).then(|| batch.node_epoch())
 }
 
 /// Fails if the cluster's feature level is newer than this version, which would apply later entries differently from

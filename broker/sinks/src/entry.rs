@@ -159,7 +159,7 @@ mod tests {
     fn pull_sink_is_stored_as_a_disabled_file_sink_for_older_versions() {
         let sink: SinkDefinition = toml::from_str("type = \"pull\"\nsecret = \"k\"").expect("invalid sink definition");
         let stored = SinkEntry { revision: 2, ..SinkEntry::new(sink.clone()) }
-            .to_value(&SecretCipher::default(), 1)
+            .to_value(&SecretCipher::default())
             .expect("JSON conversion failed");
         let json: serde_json::Value = serde_json::from_slice(&stored).expect("JSON conversion failed");
         assert_eq!((&json["sink"]["type"], &json["sink"]["enabled"]), (&"file".into(), &false.into()));
@@ -181,7 +181,7 @@ mod tests {
         let cipher = SecretCipher::default();
         let first = SinkEntry::for_update(None, sink.clone(), 7, &cipher)
             .expect("a new sink should produce an entry")
-            .to_value(&cipher, 1);
+            .to_value(&cipher);
         assert!(SinkEntry::for_update(first.as_ref(), sink.clone(), 99, &cipher).is_none());
         let changed = SinkDefinition { enabled: false, ..sink };
         let second = SinkEntry::for_update(first.as_ref(), changed, 99, &cipher)

@@ -119,6 +119,13 @@ async fn majority_raises_the_level_and_no_node_is_ready_below_it() {
 }
 
 #[apply(simulated!)]
+async fn raising_the_level_of_a_new_cluster_is_no_outage() {
+    let cluster = PROFILE.start(1).await;
+    let outages = cluster.nodes[0].api().get("presence-outages").await.unwrap();
+    assert_eq!(outages["items"], json!([]));
+}
+
+#[apply(simulated!)]
 async fn node_exits_beside_an_outdated_peer_before_it_changes_its_disk() {
     let mut cluster = start_old_cluster(3, &[]).await;
     cluster.kill_all();

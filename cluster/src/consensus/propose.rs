@@ -50,6 +50,11 @@ pub(crate) struct BatchSequencer {
 }
 
 impl BatchSequencer {
+    pub(super) fn start_epoch(&mut self, epoch: NodeEpoch) {
+        self.epoch = epoch;
+        self.last_number = 0;
+    }
+
     pub(crate) fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -161,8 +166,7 @@ impl<W: ProposalSource> BatchProposer<W> {
             self.pipeline = BatchPipeline::default();
         }
         if epoch != before {
-            self.sequencer.epoch = epoch;
-            self.sequencer.last_number = 0;
+            self.sequencer.start_epoch(epoch);
         }
     }
 }

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::consensus::leader_client::LeaderClient;
+use crate::consensus::propose::BatchSequencer;
 use crate::consensus::roster_queue::RosterQueue;
 use crate::replica::pending::RosterProposal;
 use crate::transport::protocol::supported_level;
@@ -17,7 +18,7 @@ use crate::transport::protocol::supported_level;
 impl RosterQueue {
     /// Proposes `NodeUp` and waits for the outcome. The same batch initializes the roster if the cluster is new. The
     /// caller repeats this until the node has an epoch.
-    pub(super) async fn register_node(&self, leader_client: &mut LeaderClient) {
+    pub(super) async fn register_node(&self, sequencer: &mut BatchSequencer) {
         if self.has_left() {
             tracing::info!("not registering this node: it is being removed and holds no shards");
             return sleep(self.config.node_timeout).await;
@@ -40,41 +41,45 @@ impl RosterQueue {
                 version: self.config.version.clone(),
             }),
         ];
-        match self.propose_directly(leader_client, NodeEpoch(0), boot_id, commands).await {
-            // The replica has not adopted this epoch, so no other task can propose anything in it.
-            Some(roster_outcome::Kind::NodeEpoch(granted)) if self.replica.roster().level() < MIN_LEVEL => {
-                self.raise_level(leader_client, granted.epoch()).await;
+        match self.propose_directly(&mut sequencer.leader_client, NodeEpoch(0), boot_id, commands).await {
+            Some(roster_outcome::Kind::NodeEpoch(granted)) => {
+                if !self.replica.is_up() {
+                    self.raise_level(sequencer, granted.epoch()).await;
+                }
+                if self.replica.is_up() {
+                    tracing::info!(epoch = granted.epoch, "this node is up in the cluster");
+                }
             }
-            Some(roster_outcome::Kind::NodeEpoch(granted)) if self.replica.is_up() => {
-                tracing::info!(epoch = granted.epoch, "this node is up in the cluster");
-            }
-            // Another node has raised the level since.
-            Some(roster_outcome::Kind::NodeEpoch(_)) | None => {}
             Some(roster_outcome::Kind::Conflict(conflict)) => {
                 tracing::error!(reason = conflict.reason, "the cluster refuses this node; give it another node.name");
                 sleep(self.config.node_timeout).await;
             }
             Some(other) => tracing::warn!(?other, "unexpected outcome for node registration"),
+            None => {}
         }
     }
 
-    /// Raises the level to [`MIN_LEVEL`] with the only batch of `epoch`.
+    /// Raises the level to [`MIN_LEVEL`] with the first batch of `epoch`. The replica adopts the epoch when it has applied that
+    /// batch, so no other task can propose anything before.
     ///
     /// This needs a majority, not every member. One that is away cannot return with a version that lacks the level, because
     /// [its peers refuse it](crate::transport::outdated). The change is an ordinary log entry, so every replica converts
     /// its state at the same position, however far its own log had come.
-    async fn raise_level(&self, leader_client: &mut LeaderClient, epoch: NodeEpoch) {
+    async fn raise_level(&self, sequencer: &mut BatchSequencer, epoch: NodeEpoch) {
         let (level, is_new) = {
             let roster = self.replica.roster();
             (roster.level(), roster.has_initial_level())
         };
-        let mut commands: Vec<_> = raise_commands(level, MIN_LEVEL).collect();
+        // If another node has been faster, the last step changes nothing, but still starts this node's epoch.
+        let mut commands: Vec<_> = raise_commands(level.min(MIN_LEVEL - 1), MIN_LEVEL).collect();
         // A new cluster has no earlier version to go back to. Its leader takes the remaining steps without a wait.
         if is_new && supported_level() > MIN_LEVEL {
             commands.push(roster_command::Kind::SetRegistryEntry(finalize_command(supported_level())));
         }
         tracing::info!(from = level, to = MIN_LEVEL, "raising feature level");
-        self.propose_directly(leader_client, epoch, 1, commands).await;
+        sequencer.start_epoch(epoch);
+        let number = sequencer.next_number();
+        self.propose_directly(&mut sequencer.leader_client, epoch, number, commands).await;
     }
 
     /// Proposes a batch past the queue, and returns the outcome of its last command once this node has applied it.

@@ -161,7 +161,7 @@ impl ProposalSource for RosterQueue {
     }
 
     async fn wait_until_node_up(&mut self, sequencer: &mut BatchSequencer) -> bool {
-        self.register_node(&mut sequencer.leader_client).await;
+        self.register_node(sequencer).await;
         true
     }
 

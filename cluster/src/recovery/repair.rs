@@ -155,7 +155,7 @@ mod tests {
 
     fn reply(node: u64, is_intact: bool, groups: &[&[u64]]) -> SurveyReply {
         let shared_groups = groups.iter().map(|ids| VoterSet { ids: ids.to_vec() }).collect();
-        SurveyReply { node, is_intact, shared_groups, ..SurveyReply::default() }
+        SurveyReply { node, is_intact, shared_groups, is_caller_member: Some(true), ..SurveyReply::default() }
     }
 
     #[test]
@@ -177,7 +177,7 @@ mod tests {
             let foreign_nodes = [2, 3].map(|node| SurveyReply { is_caller_member, ..reply(node, true, &[]) });
             assert!(!have_intact_quorums(&foreign_nodes));
         }
-        let of_learner = SurveyReply { is_caller_member: Some(true), ..reply(2, true, &[]) };
+        let of_learner = reply(2, true, &[]);
         assert!(have_intact_quorums(&[of_learner]));
     }
 }

@@ -11,7 +11,7 @@ use rollcall_schema::roster::{
     SubscriptionOptions, UnsubscribeCommand, roster_command,
 };
 use rollcall_state::message::to_body;
-use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, raise_commands};
+use rollcall_state::roster::level::{MAX_SUPPORTED_LEVEL, MIN_LEVEL, raise_commands};
 use rollcall_storage::{EventLog, EventLogOptions};
 use rollcall_util::watch::WatchExt as _;
 use tempfile::TempDir;
@@ -19,8 +19,7 @@ use tempfile::TempDir;
 use super::*;
 
 const ME: NodeId = NodeId(1);
-/// The first epoch has only raised the level.
-const EPOCH: NodeEpoch = NodeEpoch(2);
+const EPOCH: NodeEpoch = NodeEpoch(1);
 
 #[derive(Default)]
 struct WillRecorder(Mutex<Vec<Arc<Message>>>);
@@ -55,16 +54,16 @@ impl ReplicaFixture {
         ReplicaFixture { replica, wills, index: 0, now: 1_000, _dir: dir }
     }
 
-    /// Creates a replica that has applied its own `NodeUp` at the highest level, and so has an epoch.
+    /// Creates a replica that has applied its own `NodeUp` and raised the level, and so has an epoch.
     fn with_node_up() -> ReplicaFixture {
         let mut fixture = ReplicaFixture::new();
         fixture.register(7);
-        assert!(!fixture.replica.is_up(), "the level is too low to serve");
-        let commands = raise_commands(fixture.replica.roster().level(), MAX_SUPPORTED_LEVEL);
+        let commands = raise_commands(fixture.replica.roster().level(), MIN_LEVEL);
         for (number, command) in (1..).zip(commands) {
-            fixture.apply(NodeEpoch(1), number, command);
+            assert!(!fixture.replica.is_up(), "the level is too low to serve");
+            fixture.replica.pending.start(EPOCH, number, Vec::new());
+            fixture.apply(EPOCH, number, command);
         }
-        fixture.register(9);
         assert_eq!(fixture.replica.epoch().get(), EPOCH);
         fixture
     }
