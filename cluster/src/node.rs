@@ -9,6 +9,7 @@ pub(crate) mod disk_space;
 pub(crate) mod downtime;
 pub(crate) mod fnv;
 pub(crate) mod interruptions;
+pub(crate) mod level;
 pub(crate) mod low_disk;
 pub(crate) mod memory;
 pub mod meters;

@@ -54,6 +54,7 @@ use rollcall_util::watch::WatchExt as _;
 use tokio::sync::{Notify, watch};
 
 use crate::node::clock::LogClock;
+use crate::node::level::supported_level;
 use crate::replica::feed::EventFeed;
 use crate::replica::observer::{ClusterObserver, NoBroker};
 use crate::replica::pending::PendingProposals;
@@ -63,7 +64,6 @@ use crate::replica::retained_reports::RetainedProgress;
 use crate::replica::state_lock::{StateLock, StateReadGuard};
 use crate::replica::ticker::AdaptiveTicker;
 use crate::replica::topology::Topology;
-use crate::transport::protocol::supported_level;
 
 /// The local copy of the roster, with the routing table and the event log that are derived from it.
 ///

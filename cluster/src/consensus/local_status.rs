@@ -18,11 +18,11 @@ use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_health::DiskHealth;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::downtime::DowntimeClock;
+use crate::node::level::supported_level;
 use crate::node::low_disk::ReplicaAdmission;
 use crate::replica::RosterReplica;
 use crate::replica::progress::MAX_REPLICA_LAG;
 use crate::transport::identity::RecentCallers;
-use crate::transport::protocol::supported_level;
 
 /// Determines whether this node is fit to lead and to vote, and builds its responses to pings.
 pub(crate) struct LocalStatus {

@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use crate::consensus::leader_client::LeaderClient;
 use crate::consensus::propose::BatchSequencer;
 use crate::consensus::roster_queue::RosterQueue;
+use crate::node::level::supported_level;
 use crate::replica::pending::RosterProposal;
-use crate::transport::protocol::supported_level;
 
 impl RosterQueue {
     /// Proposes `NodeUp` and waits for the outcome. The same batch initializes the roster if the cluster is new. The

@@ -6,7 +6,7 @@ use rollcall_state::roster::upgrade::{PendingUpgrade, finalize_command};
 use super::{ClusterStatus, OperationError, Registry};
 use crate::consensus::error::ClusterError;
 use crate::membership::upgrade::{MemberLevel, query_other_members, raise_level};
-use crate::transport::protocol::supported_level;
+use crate::node::level::supported_level;
 
 impl ClusterStatus {
     /// Returns what keeps the cluster below this version's feature level, or `None` if it has reached it.

@@ -19,11 +19,12 @@ use crate::node::blocking::run_blocking;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::damage::NO_MAJORITY_ADVICE;
 use crate::node::fnv::FnvHasher;
+use crate::node::level::supported_level;
 use crate::replica::RosterReplica;
 use crate::transport::identity::RecentCallers;
 use crate::transport::log_once::LogOnce;
 use crate::transport::peers::PeerConnections;
-use crate::transport::protocol::{PROTOCOL_VERSION, supported_level};
+use crate::transport::protocol::PROTOCOL_VERSION;
 
 /// The delay between attempts to form or join a cluster.
 const BOOTSTRAP_RETRY_INTERVAL: Duration = Duration::from_millis(200);

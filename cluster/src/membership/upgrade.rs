@@ -13,9 +13,9 @@ use crate::consensus::groups::{RaftGroup, RaftGroups};
 use crate::consensus::raft::MemberInfo;
 use crate::consensus::roster_queue::RosterClient;
 use crate::node::config::ClusterNodeConfig;
+use crate::node::level::supported_level;
 use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;
-use crate::transport::protocol::supported_level;
 
 /// The members are asked for their levels once per this many maintenance ticks.
 const TICKS_PER_CHECK: u32 = 4;

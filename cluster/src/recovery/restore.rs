@@ -34,11 +34,11 @@ use crate::consensus::raft::MemberInfo;
 use crate::consensus::raft::log::LogStore;
 use crate::consensus::raft::wire::{decode_log_id, encode_membership};
 use crate::node::downtime::write_first_checkpoint;
+use crate::node::level::supported_level;
 use crate::recovery::backup::{BackupReadError, BackupRecords};
 use crate::recovery::recover::{
     OfflineStorage, RecoverError, RecoveryTarget, RestoredCluster, data_dir_identity, random_node_id,
 };
-use crate::transport::protocol::supported_level;
 use nodes::ReplicaPlacement;
 pub use nodes::{NodeReport, RestoreNodes, RestoreNodesError};
 use snapshots::{SnapshotImporter, snapshot_log_id};

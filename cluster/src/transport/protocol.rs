@@ -1,18 +1,11 @@
 //! The version of the protocol between nodes. Nodes with different versions reject each other, and both log why.
 
-use rollcall_platform::environment::simulator;
-use rollcall_state::roster::level::MAX_SUPPORTED_LEVEL;
 use tonic::{Request, Status};
 
 /// The version of the protocol between nodes. Only equal versions are compatible.
 pub(crate) const PROTOCOL_VERSION: u32 = 2;
 /// The start of a node's `user-agent` header, which is followed by its protocol version.
 const USER_AGENT_PREFIX: &str = "rollcall-node/";
-
-/// Returns the highest feature level that this node supports. A simulator changes it to model another version.
-pub(crate) fn supported_level() -> u32 {
-    simulator().and_then(|simulator| simulator.feature_level()).unwrap_or(MAX_SUPPORTED_LEVEL)
-}
 
 /// Returns the `user-agent` that this node sends with every request.
 pub(crate) fn user_agent() -> String {

@@ -185,7 +185,14 @@ fn short_one_time_clients_make_room_first() {
     assert!(history.store.position().unwrap().residue.expired_since_ms.is_some(), "the file needs a rewrite");
     assert!((200..700).contains(&left.len()), "{} clients are left", left.len());
     assert!(["device", "often", "once-0"].iter().all(|kept| left.contains(&kept.to_string())));
-    assert!(matches!(history.view().plan_size_relief(1.0).unwrap(), SizeRelief::Oldest { .. }));
+
+    for max_duration_ms in [1_000, 60_000] {
+        let SizeRelief::OneTimeClients(class) = history.view().plan_size_relief(1.0).unwrap() else { panic!() };
+        assert_eq!(class.max_duration_ms, max_duration_ms);
+        history.emit("", lifecycle_event::Body::Erased(ErasePresence { one_time: Some(class), ..Default::default() }));
+    }
+    assert_eq!(history.client_ids(PresenceFilter::default()), ["often"]);
+    assert!(matches!(history.view().plan_size_relief(0.5).unwrap(), SizeRelief::Oldest { .. }));
 }
 
 #[test]

@@ -7,12 +7,10 @@ use std::path::PathBuf;
 
 use futures_util::future::join_all;
 use rollcall_testkit::binary::rollcall_binary;
-use rollcall_testkit::client::HANG_TIMEOUT;
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::external::{command, run_successfully};
 use rollcall_testkit::node::NodeSpec;
 use rollcall_testkit::statistics::median;
-use rollcall_testkit::wait::until;
 use tempfile::TempDir;
 
 /// The cost of some work.

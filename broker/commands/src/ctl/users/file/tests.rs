@@ -153,7 +153,7 @@ fn unclear_value_is_refused_with_its_line_and_cause() {
         ("username,password\n\\N,hush", 2, "the username is NULL"),
         ("username\tpassword\neve\thush\\\\1", 2, "backslash"),
         ("username,password,password_hash\neve,hush,hush", 1, "several columns could have the password"),
-        ("username,hash,password_changed_at\neve,hush,today", 1, "several columns could have the password"),
+        ("username,hash,password_changed_at\neve,hush,today", 2, "give --hash"),
         ("username,password,tenant,Tenant\neve,hush,a,b", 1, "several columns could have the tenant"),
         ("username,password_hash,salt\neve,hush", 2, "fewer values"),
         ("eve,$hush,true", 1, "more than two columns"),
