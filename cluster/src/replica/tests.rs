@@ -126,7 +126,7 @@ fn undecodable_will_is_skipped() {
     let mut fixture = ReplicaFixture::with_node_up();
     let will = SessionWill { message: Bytes::from_static(&[0xff]), ..SessionWill::default() };
     let claim = Claim { client_id: "x".into(), will: Some(will), ..Claim::default() };
-    fixture.apply(EPOCH, 1, roster_command::Kind::Claim(claim));
+    fixture.apply(EPOCH, fixture.index * 2, roster_command::Kind::Claim(claim));
     fixture.apply(
         EPOCH,
         2,
@@ -193,7 +193,7 @@ fn snapshot_delivers_only_missed_wills() {
 fn will_keeps_the_recipients_of_its_log_entry_also_in_a_snapshot() {
     let mut fixture = ReplicaFixture::with_node_up();
     let claim = Claim { client_id: "app".into(), session_expiry_secs: 60, ..Claim::default() };
-    fixture.apply(EPOCH, 1, roster_command::Kind::Claim(claim));
+    fixture.apply(EPOCH, fixture.index * 2, roster_command::Kind::Claim(claim));
     for (qos, device) in [(1, "stored"), (0, "live"), (2, "stored-again")] {
         let options = Some(SubscriptionOptions { qos, ..SubscriptionOptions::default() });
         let subscribe = SubscribeCommand {
