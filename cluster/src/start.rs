@@ -87,7 +87,7 @@ use crate::transport::protocol;
 use crate::transport::rpc::node_server::NodeServer;
 use crate::transport::socket::{IncomingConnections, NodeSocket, accept};
 use components::{ClusterComponents, DiskComponents, with_components};
-use peer_versions::{check_peer_versions, record_upgrade};
+use peer_versions::{check_peer_versions, record_served_level_when_up};
 use unavailable::reject_requests;
 
 /// How many requests a peer may cancel before this node has accepted them. It is high so that a node that was paused
@@ -695,7 +695,7 @@ fn spawn_disk_tasks(node: &ClusterComponents, shards: &Arc<ShardRouter>) {
         groups.unsaved_message_bytes() + groups.max_disk_bytes_for_wills(will_bytes)
     };
     supervisor.spawn("disk space", async move { space.run(unwritten_bytes).await });
-    supervisor.spawn("level record", record_upgrade(node.config.data_dir.clone(), node.replica.epoch()));
+    supervisor.spawn("level record", record_served_level_when_up(node.config.data_dir.clone(), node.replica.epoch()));
     let watchdog = with_components!(node, DiskWatchdog { config, replica, groups, peers, disk_health });
     supervisor.spawn("disk watchdog", watchdog.run());
     spawn_repair_tasks(node, shards);

@@ -14,7 +14,7 @@ use csv::{QuoteStyle, ReaderBuilder, StringRecord, Terminator, WriterBuilder};
 use rollcall_util::text::escape_controls;
 
 /// The supported separators. The first that fits is used.
-const SEPARATORS: [char; 3] = [',', ';', '\t'];
+const CELL_SEPARATORS: [char; 3] = [',', ';', '\t'];
 
 /// A parsed CSV file.
 #[derive(Debug)]
@@ -60,6 +60,8 @@ pub enum CsvErrorKind {
     StrayQuote,
     #[error("the names of the columns are repeated here: remove this line")]
     RepeatedHeader,
+    #[error("this line could be a device, or not: begin the file with the line DeviceName,DeviceSecret")]
+    AmbiguousDevice,
 }
 
 impl<'a> CsvTable<'a> {
@@ -75,10 +77,11 @@ impl<'a> CsvTable<'a> {
             let header = read_rows(text, separator).find(|row| is_header(&row.column_names()))?;
             Some((header, separator))
         };
-        let (header, separator) = match SEPARATORS.into_iter().filter_map(find_header).min_by_key(|(row, _)| row.line) {
-            Some((header, separator)) => (Some(header), separator),
-            None => (None, separator_without_header(text)?),
-        };
+        let (header, separator) =
+            match CELL_SEPARATORS.into_iter().filter_map(find_header).min_by_key(|(row, _)| row.line) {
+                Some((header, separator)) => (Some(header), separator),
+                None => (None, separator_without_header(text)?),
+            };
         let header_line = header.as_ref().map_or(0, |header| header.line);
         let (title_rows, rows): (Vec<_>, Vec<_>) =
             read_rows(text, separator).filter(|row| row.line != header_line).partition(|row| row.line < header_line);
@@ -161,7 +164,7 @@ fn separator_without_header(text: &str) -> Result<char, CsvError> {
         }
         (divided_rows, Reverse(quotes))
     };
-    let mut scores = SEPARATORS.map(|separator| (score(separator), separator));
+    let mut scores = CELL_SEPARATORS.map(|separator| (score(separator), separator));
     scores.sort_unstable();
     match scores {
         [.., ((0, _), _)] => Ok(','),

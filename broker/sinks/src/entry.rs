@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pull_sink_is_stored_as_a_disabled_file_sink_for_older_versions() {
+    fn pull_sink_is_stored_as_a_disabled_file_sink() {
         let sink: SinkDefinition = toml::from_str("type = \"pull\"\nsecret = \"k\"").expect("invalid sink definition");
         let stored = SinkEntry { revision: 2, ..SinkEntry::new(sink.clone()) }
             .to_value(&SecretCipher::default())

@@ -81,7 +81,6 @@ async fn report_or_recover(survivor: &RecoveryTarget, options: &RecoverOptions) 
         None => vec![report(survivor).await?],
     })?;
     print_plan(&plan);
-    println!("\nVersions before 0.4.0 cannot open the recovered data. To go back to one, recover with that version.");
     let incomplete = plan.incomplete_shards();
     if !incomplete.is_empty() && !options.discard_lost_shards {
         return Err(RecoverCommandError::LostShards(incomplete.join(", ")));

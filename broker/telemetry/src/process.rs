@@ -13,7 +13,7 @@ use super::exposition::MetricsText;
 use super::table;
 
 /// What `metrics_process` reports for a resource without a limit.
-const UNLIMITED: u64 = 0;
+const NO_RESOURCE_LIMIT: u64 = 0;
 
 /// Appends the process metrics to `page`, omitting those that cannot be read.
 pub fn collect(page: &mut MetricsText) {
@@ -34,7 +34,7 @@ pub fn collect(page: &mut MetricsText) {
         }
     }
     if let Some(limit) = process.max_fds {
-        page.add(&table::PROCESS_MAX_FDS, if limit == UNLIMITED { f64::INFINITY } else { limit as f64 });
+        page.add(&table::PROCESS_MAX_FDS, if limit == NO_RESOURCE_LIMIT { f64::INFINITY } else { limit as f64 });
     }
     if let Some((committed, peak)) = allocator_stats() {
         page.add(&table::ALLOCATOR_COMMITTED, committed as f64);
@@ -45,7 +45,7 @@ pub fn collect(page: &mut MetricsText) {
 /// Returns the number of open file descriptors and their limit, if both are known.
 pub fn open_files_and_limit() -> Option<(u64, u64)> {
     let process = metrics_process::collector::collect();
-    process.open_fds.zip(process.max_fds.filter(|limit| *limit != UNLIMITED))
+    process.open_fds.zip(process.max_fds.filter(|limit| *limit != NO_RESOURCE_LIMIT))
 }
 
 /// The start time of the process, in seconds since the Unix epoch. It is set on first use, which `init_metrics` forces

@@ -19,8 +19,8 @@ use rollcall_testkit::events::{string_field, u64_field};
 use rollcall_testkit::external::{command, run_successfully};
 use rollcall_testkit::node::NodeSpec;
 use rollcall_testkit::released::{
-    BACKUP, BATCH_SIZE, DATA_ARCHIVE, RecordedRelease, TENANT_CLIENT_ID, TENANT_PASSWORD, feature_level, read_json,
-    start_recorded_nodes, wait_for_identical_states, wait_for_level,
+    BACKUP_FILE, BATCH_SIZE, DATA_ARCHIVE, RecordedRelease, TENANT_CLIENT_ID, TENANT_PASSWORD, feature_level,
+    read_json, start_recorded_nodes, wait_for_identical_states, wait_for_level,
 };
 use rollcall_testkit::wait::until;
 use serde_json::Value;
@@ -327,9 +327,9 @@ async fn every_majority_of_logs_that_end_at_different_positions_has_all_acknowle
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_released_backup_restores_with_all_contents() {
     let _ports = FIXED_PORTS.lock().await;
-    for release in RecordedRelease::all_with(BACKUP) {
+    for release in RecordedRelease::all_with(BACKUP_FILE) {
         let environment = NodeEnvironment::after(&release);
-        let cluster = environment.restore(&release.dir.join(BACKUP)).await;
+        let cluster = environment.restore(&release.dir.join(BACKUP_FILE)).await;
         let mut lists = without_firmware_copies(release.lists);
         if BACKUPS_WITHOUT_AUDIT_LOG.iter().any(|name| release.dir.ends_with(name)) {
             lists.as_object_mut().expect("expected an object of lists by path").remove("audit");

@@ -125,7 +125,7 @@ impl Members {
     /// Returns the name and the activity samples of each node that is not down, with `None` for one that does not
     /// respond.
     ///
-    /// The samples start after `after_ms` (Unix time), and one per `step_ms` is enough.
+    /// The samples start after `after_ms` (Unix time). A node may leave out samples, as long as they stay at most `step_ms` apart.
     pub async fn activity(&self, after_ms: u64, step_ms: u64) -> Vec<(String, Option<Vec<ActivitySample>>)> {
         let mut nodes: Vec<NodeRecord> =
             self.replica.roster().nodes().iter().filter(|node| node.state() != NodeState::Down).cloned().collect();

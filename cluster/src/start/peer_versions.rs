@@ -64,7 +64,7 @@ pub(super) async fn check_peer_versions(
 
 /// Waits until this node is up, and then spares its later starts the check. A cluster that has left an outdated member behind
 /// must come back after a power cut, although no peer can vouch for it then.
-pub(super) async fn record_upgrade(data_dir: PathBuf, mut epoch: watch::Receiver<NodeEpoch>) {
+pub(super) async fn record_served_level_when_up(data_dir: PathBuf, mut epoch: watch::Receiver<NodeEpoch>) {
     if epoch.wait_for(|epoch| *epoch != NodeEpoch(0)).await.is_err() {
         return;
     }

@@ -19,7 +19,7 @@ pub const DATA_ARCHIVE: &str = "data.tar.xz";
 /// What their API had returned, by path.
 pub const DATA_LISTS: &str = "data.json";
 /// A backup of the same cluster.
-pub const BACKUP: &str = "backup.xz";
+pub const BACKUP_FILE: &str = "backup.xz";
 
 /// The password of each recorded user that has a tenant.
 pub const TENANT_PASSWORD: &str = "s3cret";

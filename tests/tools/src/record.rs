@@ -19,8 +19,8 @@ use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publi
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::external::{command, run_successfully};
 use rollcall_testkit::released::{
-    BACKUP, BATCH_SIZE, DATA_ARCHIVE, DATA_LISTS, DOWNTIME_SECS, RecordedRelease, TENANT_CLIENT_ID, TENANT_PASSWORD,
-    releases_dir, run_rollcall, start_recorded_nodes, subcommands_and_flags, wait_for_level,
+    BACKUP_FILE, BATCH_SIZE, DATA_ARCHIVE, DATA_LISTS, DOWNTIME_SECS, RecordedRelease, TENANT_CLIENT_ID,
+    TENANT_PASSWORD, releases_dir, run_rollcall, start_recorded_nodes, subcommands_and_flags, wait_for_level,
 };
 use rollcall_testkit::wait::until;
 use serde_json::{Map, json};
@@ -140,7 +140,7 @@ async fn record_data(name: &str, previous: &RecordedRelease, output: &Path) -> a
     for path in previous_lists.keys().map(String::as_str).chain(ADDED_LISTS) {
         lists.insert(path.to_owned(), api.get(path).await?);
     }
-    record_backup(&cluster, &output.join(BACKUP)).await?;
+    record_backup(&cluster, &output.join(BACKUP_FILE)).await?;
     cluster.kill_all();
     for node in &cluster.nodes {
         replace_boot_id(&node.spec.data_dir)?;

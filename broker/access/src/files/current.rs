@@ -52,8 +52,7 @@ pub struct ActiveFiles {
     /// The entries of this node's configured files, or `None` for a file that has not been readable since the node
     /// started.
     ///
-    /// They are only used while the registry has no copy: at the first start, and while some node runs an older
-    /// version.
+    /// They are only used while the registry has no copy, as at the first start.
     local: Mutex<BTreeMap<AccessFileId, Option<Bytes>>>,
     /// Built on demand, and reset to `None` after a change.
     users: Mutex<Option<FileUsers>>,

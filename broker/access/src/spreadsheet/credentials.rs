@@ -3,7 +3,7 @@
 //! A header that is mistaken for an entry becomes a login that anybody can guess. So many words count as column names,
 //! and if a line could be either, the caller has to ask the user.
 
-use super::{CsvRow, CsvTable};
+use super::{CsvError, CsvErrorKind, CsvRow, CsvTable};
 
 /// The normalized names of the username column. If a table has several, the earliest in this list is used.
 const USERNAME_COLUMNS: &[&str] = &[
@@ -223,28 +223,39 @@ fn has_name_column(columns: &[String]) -> bool {
     columns.iter().any(|column| USERNAME_COLUMNS.contains(&column.as_str()))
 }
 
-/// Like [`is_header`], for a table of devices, which need not have secrets. One column called `DeviceName`,
-/// `DeviceSecret` or `ProductKey` is enough.
-pub fn is_device_header(columns: &[String]) -> bool {
-    let is_platforms = |column: &String| matches!(&**column, "devicename" | "devicesecret" | "productkey");
-    is_header(columns) || columns.iter().any(is_platforms)
+/// Parses a table of devices, which need not have secrets. For a header, one column called `DeviceName`, `DeviceSecret` or
+/// `ProductKey` is enough.
+///
+/// # Errors
+/// Returns the first line that could be read in several ways.
+pub fn parse_device_table(text: &str) -> Result<CsvTable<'_>, CsvError> {
+    let is_device_column = |column: &String| matches!(&**column, "devicename" | "devicesecret" | "productkey");
+    let table = CsvTable::parse(text, |columns| is_header(columns) || columns.iter().any(is_device_column))?;
+    match ambiguous_line(&table) {
+        Some(line) => Err(CsvError { line, kind: CsvErrorKind::AmbiguousDevice }),
+        None => Ok(table),
+    }
 }
-
-/// The error message for an [`ambiguous_line`] in a table of devices.
-pub const AMBIGUOUS_DEVICE_LINE_MESSAGE: &str =
-    "this line could be a device, or not: begin the file with the line DeviceName,DeviceSecret";
 
 /// Returns the number of a line at the start of the table that may or may not be an entry.
 pub fn ambiguous_line(table: &CsvTable<'_>) -> Option<usize> {
     if table.header.is_some() {
-        // A title has one cell, or is a sentence. Anything else above the header may be an entry.
-        let may_be_entry = |row: &&CsvRow<'_>| {
-            row.cells.iter().filter(|cell| !cell.is_empty()).count() > 1 && !row.cells.concat().contains(' ')
-        };
-        return table.title_rows.iter().find(may_be_entry).map(|row| row.line);
+        return table.title_rows.iter().find(|row| !is_title(row)).map(|row| row.line);
     }
     let (first, rest) = table.rows.split_first()?;
     (has_column_names(first) || differs_from_generated_rows(first, rest)).then_some(first.line)
+}
+
+/// Returns whether a row above the header has one cell, or is a sentence. A space alone does not show that, because a
+/// password may have one.
+fn is_title(row: &CsvRow<'_>) -> bool {
+    let cells: Vec<&String> = row.cells.iter().filter(|cell| !cell.is_empty()).collect();
+    match &cells[..] {
+        [] | [_] => true,
+        [first, rest @ ..] => {
+            first.contains(' ') || (row.source.contains(", ") && rest.iter().any(|cell| cell.contains(' ')))
+        }
+    }
 }
 
 fn has_password_word(column: &str) -> bool {
@@ -256,7 +267,8 @@ fn has_other_digit(column: &str) -> bool {
     HASH_FUNCTIONS.iter().all(|name| !column.contains(name)) && has_digit(column)
 }
 
-/// Returns whether the row has a known column name, and no digits that would mark a password.
+/// Returns whether the row may be a header: a cell is `username`, or a cell is a known column name and none has digits
+/// that would mark a password.
 fn has_column_names(row: &CsvRow<'_>) -> bool {
     let columns = row.column_names();
     let has_name = has_name_column(&columns) || columns.iter().any(|column| has_password_word(column));
@@ -312,7 +324,10 @@ mod tests {
                 "{header}"
             );
         }
-        assert_eq!(header_and_ambiguous_lines("Our users, March 2026\nname,password\neve,s3cret"), (Some(2), None));
+        for title in ["Users", "Our users, March 2026", "Users, March 2026", "Exported on,2026-03-01"] {
+            let text = format!("{title}\nname,password\neve,s3cret");
+            assert_eq!(header_and_ambiguous_lines(&text), (Some(2), None), "{title}");
+        }
     }
 
     #[test]
@@ -320,11 +335,10 @@ mod tests {
         for text in ["meter,password\neve,x", "username,geheim\neve,x", "Kennung;Zugang\npump-1;a81c\npump-2;77fe"] {
             assert_eq!(header_and_ambiguous_lines(text), (None, Some(1)), "{text}");
         }
-        assert_eq!(
-            header_and_ambiguous_lines("eve,s3cret\nuser,pass"),
-            (Some(2), Some(1)),
-            "eve would be skipped as a title"
-        );
+        for entry in ["eve,s3cret", "eve, s3cret", "eve,correct horse battery"] {
+            let text = format!("{entry}\nuser,pass");
+            assert_eq!(header_and_ambiguous_lines(&text), (Some(2), Some(1)), "{entry} would be skipped as a title");
+        }
     }
 
     #[test]

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use rollcall_access::client::ClientState;
-use rollcall_access::spreadsheet::credentials::{AMBIGUOUS_DEVICE_LINE_MESSAGE, ambiguous_line, is_device_header};
-use rollcall_access::spreadsheet::{self, CsvError, CsvTable};
+use rollcall_access::spreadsheet::credentials::parse_device_table;
+use rollcall_access::spreadsheet::{self, CsvError};
 use rollcall_api::devices::{
     DeviceView, GeneratedSecret, ImportLineResult, LineOutcome, NewDevice, ProductEntry, ProductView, RegistrationMode,
     RrpcRequest, RrpcResponse,
@@ -158,12 +158,11 @@ impl AdminClient<'_> {
     /// Imports a CSV file in batches. Rejected lines are reported, and do not stop the others.
     fn import_devices(&self, product: &str, file: &Path, report: Option<&Path>) -> Result<(), CtlError> {
         let text = read_text_file(file)?;
-        let invalid_line = |line, reason| CtlError::InvalidLine { file: file.display().to_string(), line, reason };
-        let table = CsvTable::parse(&text, is_device_header)
-            .map_err(|CsvError { line, kind }| invalid_line(line, kind.to_string()))?;
-        if let Some(line) = ambiguous_line(&table) {
-            return Err(invalid_line(line, AMBIGUOUS_DEVICE_LINE_MESSAGE.into()));
-        }
+        let table = parse_device_table(&text).map_err(|CsvError { line, kind }| CtlError::InvalidLine {
+            file: file.display().to_string(),
+            line,
+            reason: kind.to_string(),
+        })?;
         // Send a header with each batch, so that the node need not guess whether its first line is one.
         let usual_header = format!("DeviceName{}DeviceSecret", table.separator);
         let header = table.header.as_ref().map_or(usual_header.as_str(), |header| header.source);

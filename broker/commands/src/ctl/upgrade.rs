@@ -58,10 +58,10 @@ mod tests {
     #[test]
     fn description_says_what_the_upgrade_waits_for() {
         for (upgrade, expected) in [
-            (json!({ "level": 17, "outdated_nodes": ["a", "b"] }), "level 17 waits for the upgrade of a, b"),
-            (json!({ "level": 17, "outdated_nodes": [] }), "level 17 waits for `rollcall ctl upgrade finalize`"),
-            (json!({ "level": 17, "finalizes_at": 1_800_000_000_000_u64 }), "level 17 waits until 2027-01-1"),
-            (json!({ "level": 17, "finalized": true, "offline_nodes": ["a"] }), "this version; start or remove a"),
+            (json!({ "level": 19, "outdated_nodes": ["a", "b"] }), "level 19 waits for the upgrade of a, b"),
+            (json!({ "level": 19, "outdated_nodes": [] }), "level 19 waits for `rollcall ctl upgrade finalize`"),
+            (json!({ "level": 19, "finalizes_at": 1_800_000_000_000_u64 }), "level 19 waits until 2027-01-1"),
+            (json!({ "level": 19, "finalized": true, "offline_nodes": ["a"] }), "this version; start or remove a"),
         ] {
             let description = describe_pending_upgrade(&from_value(&upgrade).unwrap());
             assert!(description.contains(expected), "{description}");

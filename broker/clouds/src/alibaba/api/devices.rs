@@ -8,8 +8,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use rollcall_access::registry::parse_value;
 use rollcall_access::spreadsheet::credentials::{
-    AMBIGUOUS_DEVICE_LINE_MESSAGE, ambiguous_line, check_exported_value, is_device_header, is_hash_column, name_column,
-    secret_column,
+    check_exported_value, is_hash_column, name_column, parse_device_table, secret_column,
 };
 use rollcall_access::spreadsheet::{CsvRow, CsvTable};
 use rollcall_admin::extract::{ApiJson, ApiPath, ApiQuery};
@@ -218,11 +217,7 @@ struct DeviceRow {
 /// # Errors
 /// If it is unclear which line is the header, or which columns have the names and the secrets.
 fn parse_csv(text: &str, product_key: &str) -> Result<Vec<DeviceRow>, Problem> {
-    let table = CsvTable::parse(text, is_device_header).map_err(Problem::bad_request)?;
-    if let Some(line) = ambiguous_line(&table) {
-        return Err(Problem::bad_request(format!("line {line}: {AMBIGUOUS_DEVICE_LINE_MESSAGE}")));
-    }
-    let CsvTable { mut columns, rows, separator, .. } = table;
+    let CsvTable { mut columns, rows, separator, .. } = parse_device_table(text).map_err(Problem::bad_request)?;
     if columns.is_empty() {
         columns = vec!["devicename".into(), "devicesecret".into()];
     }

@@ -82,7 +82,7 @@ fn invalid_line_is_reported_with_its_number() {
 }
 
 /// The MD5 hash of `password`, in hexadecimal and in Base64.
-const DIGEST: &str = "5f4dcc3b5aa765d61d8327deb882cf99";
+const MD5_DIGEST: &str = "5f4dcc3b5aa765d61d8327deb882cf99";
 const DIGEST_BASE64: &str = "X03MO1qnZdYdgyfeuILPmQ==";
 
 fn parse_with_md5(text: &str) -> Result<Option<String>, (usize, String)> {
@@ -109,17 +109,18 @@ fn missing_salt_is_no_salt() {
     let unsalted = Ok(Some(format!("$salted-md5$suffix$${DIGEST_BASE64}")));
     for salt in ["", "NULL", "null", "\\N", "(null)", "[NULL]", "None"] {
         assert_eq!(
-            parse_with_md5(&format!("username\tpassword_hash\tsalt\neve\t{DIGEST}\t{salt}")),
+            parse_with_md5(&format!("username\tpassword_hash\tsalt\neve\t{MD5_DIGEST}\t{salt}")),
             unsalted,
             "{salt}"
         );
     }
-    assert_eq!(parse_with_md5(&format!("username,password_hash\neve,{DIGEST}")), unsalted);
+    assert_eq!(parse_with_md5(&format!("username,password_hash\neve,{MD5_DIGEST}")), unsalted);
 }
 
 #[test]
 fn salt_is_taken_as_text_from_its_own_column() {
-    let salted = |salt: &str| parse_with_md5(&format!("username,password_salt,hashed_password\neve,{salt},{DIGEST}"));
+    let salted =
+        |salt: &str| parse_with_md5(&format!("username,password_salt,hashed_password\neve,{salt},{MD5_DIGEST}"));
     assert_eq!(salted("abc"), Ok(Some(format!("$salted-md5$suffix$YWJj${DIGEST_BASE64}"))));
     for salt in ["\\x616263", "0x616263"] {
         assert_eq!(salted(salt), Err((2, UserLineError::BinarySalt.to_string())));
@@ -129,7 +130,7 @@ fn salt_is_taken_as_text_from_its_own_column() {
 #[test]
 fn hash_never_becomes_the_password() {
     for column in ["password_hash", "hash", "pw_hash", "Hashed password", "encrypted_password", "password_md5"] {
-        let parsed = parse_users(&format!("username,{column}\neve,{DIGEST}"));
+        let parsed = parse_users(&format!("username,{column}\neve,{MD5_DIGEST}"));
         assert_eq!(parsed, Err((2, UserLineError::UnknownHashFormat.to_string())), "{column}");
     }
     for hash in ["SCRAM-SHA-256$4096:c2FsdA==$YQ==:Yg==", "PBKDF2$sha512$100$c2FsdA==$aGFzaA=="] {
@@ -139,7 +140,7 @@ fn hash_never_becomes_the_password() {
 
 #[test]
 fn password_with_the_form_of_a_digest_is_noticed() {
-    let file = parse_user_file(&format!("eve,{DIGEST}\nann,cafe"), &HashFormatArgs::default(), None).unwrap();
+    let file = parse_user_file(&format!("eve,{MD5_DIGEST}\nann,cafe"), &HashFormatArgs::default(), None).unwrap();
     assert_eq!(file.users.iter().map(UserLine::may_have_hash_as_password).collect::<Vec<_>>(), [true, false]);
 }
 
