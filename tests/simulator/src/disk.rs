@@ -1,5 +1,6 @@
 //! The nodes' disks: real files, whose syncs take virtual time or fail, and which lose power.
 
+mod dir_listing;
 mod page_cache;
 pub(crate) mod worker;
 

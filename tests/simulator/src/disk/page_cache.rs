@@ -7,9 +7,10 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd};
-use std::os::unix::fs::{DirEntryExt as _, FileExt as _, MetadataExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use super::dir_listing::DirListing;
 use super::{ACTIVITY_FILE, BODY_INDEX_DIR};
 
 /// A disk writes whole sectors, or nothing of them.
@@ -42,7 +43,11 @@ impl CacheLoss {
 
 /// The files and directories of one node, by inode number.
 #[derive(Default)]
-pub struct PageCache(BTreeMap<u64, Inode>);
+pub struct PageCache {
+    inodes: BTreeMap<u64, Inode>,
+    /// The number of inodes at which deleted files are closed next.
+    next_cleanup_at: usize,
+}
 
 struct Inode {
     /// Keeps a deleted file readable, and its number from being reused.
@@ -50,8 +55,8 @@ struct Inode {
     /// The path at which it was first seen.
     path: PathBuf,
     synced_length: u64,
-    /// The names in a directory at its last sync, with their inode numbers.
-    synced_entries: BTreeMap<OsString, u64>,
+    /// The entries of a directory at its last sync.
+    synced_entries: DirListing,
     /// The writes at explicit offsets since the last sync. A file without any is taken to be appended to.
     unsynced_writes: Vec<UnsyncedWrite>,
 }
@@ -81,11 +86,11 @@ fn list(dir: &Path) -> io::Result<BTreeMap<OsString, PathBuf>> {
 impl PageCache {
     /// Returns the record of a file, and creates it on first use.
     fn inode(&mut self, file: BorrowedFd<'_>) -> &mut Inode {
-        self.0.entry(rustix::fs::fstat(file).unwrap().st_ino).or_insert_with(|| Inode {
+        self.inodes.entry(rustix::fs::fstat(file).unwrap().st_ino).or_insert_with(|| Inode {
             handle: File::open(link_to(file)).unwrap(),
             path: fs::read_link(link_to(file)).unwrap(),
             synced_length: 0,
-            synced_entries: BTreeMap::new(),
+            synced_entries: DirListing::default(),
             unsynced_writes: Vec::new(),
         })
     }
@@ -112,18 +117,13 @@ impl PageCache {
         inode.synced_length = metadata.len();
         inode.unsynced_writes.clear();
         if metadata.is_dir() {
-            let mut entries = BTreeMap::new();
-            for entry in fs::read_dir(link_to(file))? {
-                let entry = entry?;
-                let name = entry.file_name();
-                if name == BODY_INDEX_DIR {
-                    continue;
-                }
-                // Opening the known files again would slow down a seed with many body files.
-                if self.0.contains_key(&entry.ino()) {
-                    entries.insert(name, entry.ino());
-                } else {
-                    entries.insert(name, self.inode(File::open(entry.path())?.as_fd()).handle.metadata()?.ino());
+            let dir = link_to(file);
+            let entries = DirListing::read(&dir, BODY_INDEX_DIR)?;
+            // A new file must be opened now, so that a power cut can bring it back after its deletion.
+            for (name, number) in entries.iter() {
+                if !self.inodes.contains_key(&number) {
+                    let opened = File::open(dir.join(name))?;
+                    assert_eq!(self.inode(opened.as_fd()).handle.metadata()?.ino(), number, "inode numbers differ");
                 }
             }
             self.inode(file).synced_entries = entries;
@@ -138,10 +138,15 @@ impl PageCache {
         if path.is_dir() { list(path)?.values().try_for_each(|entry| self.sync_tree(entry)) } else { Ok(()) }
     }
 
-    /// Closes the files that no power cut can bring back.
+    /// Closes the files that no power cut can bring back. That visits every file, so it waits until an eighth more exist.
     fn forget_deleted_files(&mut self) {
-        let listed: BTreeSet<u64> = self.0.values().flat_map(|inode| inode.synced_entries.values().copied()).collect();
-        self.0.retain(|number, inode| listed.contains(number) || inode.handle.metadata().unwrap().nlink() > 0);
+        if self.inodes.len() < self.next_cleanup_at {
+            return;
+        }
+        let entries = self.inodes.values().flat_map(|inode| inode.synced_entries.iter());
+        let listed: BTreeSet<u64> = entries.map(|(_, number)| number).collect();
+        self.inodes.retain(|number, inode| listed.contains(number) || inode.handle.metadata().unwrap().nlink() > 0);
+        self.next_cleanup_at = self.inodes.len() + self.inodes.len() / 8;
     }
 
     /// Copies the directory `from` to the new directory `to`, except for the lost changes.
@@ -157,15 +162,15 @@ impl PageCache {
             }
             fs::copy(&path, &target)?;
             if loss != CacheLoss::Nothing && name != ACTIVITY_FILE {
-                lose_content(&target, self.0.get(&path.metadata()?.ino()), loss)?;
+                lose_content(&target, self.inodes.get(&path.metadata()?.ino()), loss)?;
             }
         }
         Ok(())
     }
 
     fn synced_entries(&self, dir: &Path) -> io::Result<BTreeMap<OsString, PathBuf>> {
-        let entries = self.0.get(&dir.metadata()?.ino()).into_iter().flat_map(|inode| &inode.synced_entries);
-        Ok(entries.map(|(name, number)| (name.clone(), link_to(self.0[number].handle.as_fd()))).collect())
+        let entries = self.inodes.get(&dir.metadata()?.ino()).into_iter().flat_map(|inode| inode.synced_entries.iter());
+        Ok(entries.map(|(name, number)| (name.to_owned(), link_to(self.inodes[&number].handle.as_fd()))).collect())
     }
 }
 
