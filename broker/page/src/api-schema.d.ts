@@ -7803,9 +7803,7 @@ export interface components {
             /** @description The sink's current error, or the last error of its newest waiting item or dead letter. Null if there is none. */
             last_error?: string | null;
             matches?: null | components["schemas"]["ConditionCounts"];
-            /**
-             * @description The node that serves the sink. Omitted for type `pull`.
-             */
+            /** @description The node that serves the sink. Omitted for type `pull`. */
             node?: string | null;
             position: components["schemas"]["Position"];
             /**
@@ -8789,9 +8787,7 @@ export interface components {
             /** @description The sink's current error, or the last error of its newest waiting item or dead letter. Null if there is none. */
             last_error?: string | null;
             matches?: null | components["schemas"]["ConditionCounts"];
-            /**
-             * @description The node that serves the sink. Omitted for type `pull`.
-             */
+            /** @description The node that serves the sink. Omitted for type `pull`. */
             node?: string | null;
             position: components["schemas"]["Position"];
             /**
