@@ -125,6 +125,11 @@ async fn cause_node_loss_alerts(
     faulty: usize,
 ) {
     // The alert waits only a second here, so it may have fired during the earlier faults, when a shard lost its leader.
+    until("RollcallNoLeader has ended", FIRING_TIMEOUT, || async {
+        let active = prometheus.query(r#"ALERTS{alertname="RollcallNoLeader"}"#).await.expect("HTTP request failed");
+        if active.is_empty() { Ok(()) } else { Err(format!("{active:?}")) }
+    })
+    .await;
     let no_leader_before = no_leader_evaluations(prometheus).await;
     prometheus.set_targets(&cluster.nodes[..2]);
     wait_for_alerts(prometheus, &["RollcallNodeMissing"]).await;

@@ -13,8 +13,9 @@ pub const SUITE: Suite = Suite {
 };
 
 fn steps(form: SuiteForm) -> Vec<Step> {
-    // Root mounts the small disks that the tests fill.
-    let step = Step::new("tests", CpuLoad::Light, |context| {
+    // Root mounts the small disks that the tests fill. They also assert that no alert fires without its cause, and beside other
+    // steps the loaded nodes lose their leases.
+    let step = Step::new("tests", CpuLoad::Full, |context| {
         context.run_main(context.test_program(RunAs::Root, "alerts", &[])?.arg("--test-threads=1"))
     });
     let step = step.installs(&[Requirement::Debian(&["prometheus", "prometheus-alertmanager"])]);
