@@ -60,7 +60,10 @@ pub enum CsvErrorKind {
     StrayQuote,
     #[error("the names of the columns are repeated here: remove this line")]
     RepeatedHeader,
-    #[error("this line could be a device, or not: begin the file with the line DeviceName,DeviceSecret")]
+    #[error(
+        "this line could be a device, or not: remove it if it is none, and begin the file with the line \
+         DeviceName,DeviceSecret"
+    )]
     AmbiguousDevice,
 }
 
@@ -94,6 +97,11 @@ impl<'a> CsvTable<'a> {
             return Err(CsvError { line: row.line, kind: CsvErrorKind::RepeatedHeader });
         }
         Ok(CsvTable { columns, header, title_rows, separator, rows })
+    }
+
+    /// Returns the numbers of the lines above the header. Report them: no rule can tell every entry from a title.
+    pub fn skipped_lines(&self) -> Vec<usize> {
+        self.title_rows.iter().map(|row| row.line).collect()
     }
 }
 

@@ -121,6 +121,8 @@ pub struct ImportLineResult {
 #[schema(as = Report)]
 pub struct DeviceImportReport {
     pub items: Vec<ImportLineResult>,
+    /// The lines above the header, which were taken for a title.
+    pub skipped_lines: Vec<usize>,
 }
 
 /// A request to a device.

@@ -8048,6 +8048,8 @@ export interface components {
         /** @description The result of a device import, line by line. */
         Report: {
             items: components["schemas"]["Line"][];
+            /** @description The lines above the header, which were taken for a title. */
+            skipped_lines: number[];
         };
         /** @description A page of retained messages, sorted by topic. */
         RetainedList: {

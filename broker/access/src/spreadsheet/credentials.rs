@@ -3,7 +3,7 @@
 //! A header that is mistaken for an entry becomes a login that anybody can guess. So many words count as column names,
 //! and if a line could be either, the caller has to ask the user.
 
-use super::{CsvError, CsvErrorKind, CsvRow, CsvTable};
+use super::{CELL_SEPARATORS, CsvError, CsvErrorKind, CsvRow, CsvTable};
 
 /// The normalized names of the username column. If a table has several, the earliest in this list is used.
 const USERNAME_COLUMNS: &[&str] = &[
@@ -237,25 +237,45 @@ pub fn parse_device_table(text: &str) -> Result<CsvTable<'_>, CsvError> {
     }
 }
 
-/// Returns the number of a line at the start of the table that may or may not be an entry.
+/// Returns the number of a line that may or may not be an entry.
 pub fn ambiguous_line(table: &CsvTable<'_>) -> Option<usize> {
-    if table.header.is_some() {
-        return table.title_rows.iter().find(|row| !is_title(row)).map(|row| row.line);
-    }
-    let (first, rest) = table.rows.split_first()?;
-    (has_column_names(first) || differs_from_generated_rows(first, rest)).then_some(first.line)
+    let at_start = match table.header {
+        Some(_) => table.title_rows.iter().find(|row| !may_be_title(row)),
+        None => unknown_header_or_title(&table.rows),
+    };
+    // Files that were joined have several headers, which need not have the same words.
+    let is_further_header = |row: &&CsvRow<'_>| {
+        let columns = row.column_names();
+        is_header(&columns) || columns.first().is_some_and(|column| column == "username")
+    };
+    at_start.or_else(|| table.rows.iter().find(is_further_header)).map(|row| row.line)
 }
 
-/// Returns whether a row above the header has one cell, or is a sentence. A space alone does not show that, because a
-/// password may have one.
-fn is_title(row: &CsvRow<'_>) -> bool {
-    let cells: Vec<&String> = row.cells.iter().filter(|cell| !cell.is_empty()).collect();
-    match &cells[..] {
-        [] | [_] => true,
-        [first, rest @ ..] => {
-            first.contains(' ') || (row.source.contains(", ") && rest.iter().any(|cell| cell.contains(' ')))
+/// Returns a row that may be a title or a header, in a table that has no known header.
+fn unknown_header_or_title<'r, 'a>(rows: &'r [CsvRow<'a>]) -> Option<&'r CsvRow<'a>> {
+    let (first, rest) = rows.split_first()?;
+    let has_words_as_name = |row: &CsvRow<'_>| row.cells.first().is_some_and(|name| name.contains(' '));
+    let is_only_sentence = has_words_as_name(first) && !rest.is_empty() && !rest.iter().any(has_words_as_name);
+    if is_only_sentence || differs_from_generated_rows(first, rest) {
+        return Some(first);
+    }
+    // Any row can be the header if all above it can be titles.
+    for (index, row) in rows.iter().enumerate() {
+        if has_column_names(row) {
+            return Some(row);
+        }
+        if !may_be_title(row) {
+            return differs_from_generated_rows(row, &rows[index + 1..]).then_some(row);
         }
     }
+    None
+}
+
+/// Returns whether a row has several words, or only one value whichever separator it uses.
+fn may_be_title(row: &CsvRow<'_>) -> bool {
+    let values = row.cells.iter().flat_map(|cell| cell.split(CELL_SEPARATORS)).map(str::trim);
+    let values: Vec<&str> = values.filter(|value| !value.is_empty()).collect();
+    values.len() <= 1 || values.iter().any(|value| value.contains(' '))
 }
 
 fn has_password_word(column: &str) -> bool {
@@ -324,7 +344,7 @@ mod tests {
                 "{header}"
             );
         }
-        for title in ["Users", "Our users, March 2026", "Users, March 2026", "Exported on,2026-03-01"] {
+        for title in ["Users", "Our users, March 2026", "Users;March 2026", "Exported on,2026-03-01"] {
             let text = format!("{title}\nname,password\neve,s3cret");
             assert_eq!(header_and_ambiguous_lines(&text), (Some(2), None), "{title}");
         }
@@ -335,7 +355,7 @@ mod tests {
         for text in ["meter,password\neve,x", "username,geheim\neve,x", "Kennung;Zugang\npump-1;a81c\npump-2;77fe"] {
             assert_eq!(header_and_ambiguous_lines(text), (None, Some(1)), "{text}");
         }
-        for entry in ["eve,s3cret", "eve, s3cret", "eve,correct horse battery"] {
+        for entry in ["eve,s3cret", "eve, s3cret", "eve;s3cret"] {
             let text = format!("{entry}\nuser,pass");
             assert_eq!(header_and_ambiguous_lines(&text), (Some(2), Some(1)), "{entry} would be skipped as a title");
         }

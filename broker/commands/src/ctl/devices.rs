@@ -20,6 +20,7 @@ use super::choices::api_enum;
 use super::client::AdminClient;
 use super::error::CtlError;
 use super::input::{read_secret, read_text_file};
+use super::users::warn_of_skipped_lines;
 use crate::terminal::{columns, format_value, parse_duration_arg, print_scalar_fields, progress_bar};
 
 /// How many lines of a device import are sent in one request.
@@ -163,6 +164,7 @@ impl AdminClient<'_> {
             line,
             reason: kind.to_string(),
         })?;
+        warn_of_skipped_lines(file, &table.skipped_lines());
         // Send a header with each batch, so that the node need not guess whether its first line is one.
         let usual_header = format!("DeviceName{}DeviceSecret", table.separator);
         let header = table.header.as_ref().map_or(usual_header.as_str(), |header| header.source);

@@ -119,8 +119,9 @@ impl AdminClient<'_> {
             reason: cause.to_string(),
         };
         let text = read_text_file(file)?;
-        let UserFile { mut users, header_line, ignored_columns } =
+        let UserFile { mut users, header_line, skipped_lines, ignored_columns } =
             parse_user_file(&text, hash_format, has_header).map_err(invalid_line)?;
+        warn_of_skipped_lines(file, &skipped_lines);
         if let Some(tenant) = self.tenant {
             users.iter_mut().try_for_each(|user| user.put_into(tenant)).map_err(invalid_line)?;
         }
@@ -149,10 +150,18 @@ impl AdminClient<'_> {
             "entered": users.len(),
             "usernames": names,
             "header_line": header_line,
+            "skipped_lines": skipped_lines,
             "ignored_columns": ignored_columns,
         });
         self.print_json_or(&summary, || print_summary(&names, header_line, &ignored_columns));
         Ok(())
+    }
+}
+
+/// Names the lines above the header of an imported file.
+pub(super) fn warn_of_skipped_lines(file: &Path, lines: &[usize]) {
+    for line in lines {
+        eprintln!("warning: {}, line {line}: skipped as a title, because it is above the header", file.display());
     }
 }
 

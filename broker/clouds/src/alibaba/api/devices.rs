@@ -199,9 +199,12 @@ pub async fn import_devices(
         bytes.map_err(|error| Problem::bad_request(format!("{error}; send the file in parts of at most 2 MB")))?;
     let text = decode(&bytes).map_err(Problem::bad_request)?;
     find_entry(cluster.get()?, PRODUCTS_SECTION, &product_key)?;
-    let rows = parse_csv(&text, &product_key)?;
+    let table = parse_device_table(&text).map_err(Problem::bad_request)?;
+    let skipped_lines = table.skipped_lines();
+    let rows = device_rows(table, &product_key)?;
     let importing = rows.into_iter().map(|row| import_row(&cluster, &product_key, row));
-    Ok(Json(DeviceImportReport { items: stream::iter(importing).buffered(MAX_CONCURRENT_IMPORTS).collect().await }))
+    let items = stream::iter(importing).buffered(MAX_CONCURRENT_IMPORTS).collect().await;
+    Ok(Json(DeviceImportReport { items, skipped_lines }))
 }
 
 /// One row of an import.
@@ -212,12 +215,12 @@ struct DeviceRow {
     device_secret: Result<Option<String>, Problem>,
 }
 
-/// Parses the CSV file into rows.
+/// Reads the devices from a table.
 ///
 /// # Errors
-/// If it is unclear which line is the header, or which columns have the names and the secrets.
-fn parse_csv(text: &str, product_key: &str) -> Result<Vec<DeviceRow>, Problem> {
-    let CsvTable { mut columns, rows, separator, .. } = parse_device_table(text).map_err(Problem::bad_request)?;
+/// If it is unclear which columns have the names and the secrets.
+fn device_rows(table: CsvTable<'_>, product_key: &str) -> Result<Vec<DeviceRow>, Problem> {
+    let CsvTable { mut columns, rows, separator, .. } = table;
     if columns.is_empty() {
         columns = vec!["devicename".into(), "devicesecret".into()];
     }
@@ -279,7 +282,7 @@ mod tests {
             let secret = row.device_secret.unwrap_or_else(|problem| Some(problem.detail().to_owned()));
             format!("{} {} {}", row.line, row.device_name, secret.as_deref().unwrap_or("-"))
         };
-        let rows = parse_csv(text, "pk")?;
+        let rows = device_rows(parse_device_table(text).map_err(Problem::bad_request)?, "pk")?;
         Ok(rows.into_iter().map(describe).collect())
     }
 

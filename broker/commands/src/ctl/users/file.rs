@@ -64,6 +64,8 @@ pub(super) struct UserFile {
     pub users: Vec<UserLine>,
     /// The number of the line that was treated as the header.
     pub header_line: Option<usize>,
+    /// The lines above the header.
+    pub skipped_lines: Vec<usize>,
     /// The named columns that mean nothing to the import. One of them may be a misspelled `tenant`.
     pub ignored_columns: Vec<String>,
 }
@@ -112,8 +114,8 @@ impl From<CsvError> for InvalidUserLine {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UserLineError {
     #[error(
-        "this line could be a user, or not: add --header if the first line names the columns, or --no-header if \
-         every line is a user"
+        "this line could be a user, or not: remove it if it is a title or a further header, add --header if the first \
+         line names the columns, or add --no-header if every line is a user"
     )]
     AmbiguousHeader,
     #[error(transparent)]
@@ -196,20 +198,22 @@ fn users_from_password_file(text: &str) -> Result<UserFile, InvalidUserLine> {
         name,
         credentials: user_request(account.password_hash(), None),
     });
-    Ok(UserFile { users: users.collect(), header_line: None, ignored_columns: Vec::new() })
+    Ok(UserFile { users: users.collect(), header_line: None, skipped_lines: Vec::new(), ignored_columns: Vec::new() })
 }
 
 fn read_table(text: &str, has_header: Option<bool>) -> Result<CsvTable<'_>, InvalidUserLine> {
     let table = CsvTable::parse(text, |columns| has_header != Some(false) && is_header(columns));
-    let has_no_known_header = match &table {
-        Ok(table) => table.header.is_none(),
+    let has_no_certain_header = match &table {
+        Ok(table) => table.header.is_none() || ambiguous_line(table).is_some(),
         Err(error) => error.kind == CsvErrorKind::AmbiguousSeparator,
     };
-    if has_header == Some(true) && has_no_known_header {
-        return Ok(CsvTable::parse(text, |columns| columns.len() > 1)?);
-    }
-    let table = table?;
-    match ambiguous_line(&table).filter(|_| has_header.is_none()) {
+    let table = if has_header == Some(true) && has_no_certain_header {
+        // A spreadsheet pads a title with empty cells.
+        CsvTable::parse(text, |columns| columns.iter().filter(|column| !column.is_empty()).count() > 1)?
+    } else {
+        table?
+    };
+    match ambiguous_line(&table).filter(|_| has_header != Some(false)) {
         Some(line) => Err(InvalidUserLine { line, cause: UserLineError::AmbiguousHeader }),
         None => Ok(table),
     }
@@ -228,7 +232,12 @@ fn users_from_table(table: &CsvTable<'_>, hash_format: &HashFormatArgs) -> Resul
         }
         users.push(user);
     }
-    Ok(UserFile { users, header_line, ignored_columns: layout.ignored_columns(table) })
+    Ok(UserFile {
+        users,
+        header_line,
+        skipped_lines: table.skipped_lines(),
+        ignored_columns: layout.ignored_columns(table),
+    })
 }
 
 /// Where the rows of a table have which value.

@@ -62,6 +62,47 @@ fn ambiguous_header_is_rejected_unless_a_flag_resolves_it() {
     assert_eq!(names(false), ["meter", "eve"]);
 }
 
+/// Returns every sequence of `length` of these lines.
+fn all_sequences<'a>(lines: &[&'a str], length: usize) -> Vec<Vec<&'a str>> {
+    if length == 0 {
+        return vec![Vec::new()];
+    }
+    let shorter = all_sequences(lines, length - 1);
+    shorter.iter().flat_map(|start| lines.iter().map(|line| [&start[..], &[*line]].concat())).collect()
+}
+
+#[test]
+fn in_any_order_of_lines_no_header_becomes_a_user_and_no_line_is_dropped_silently() {
+    let headers = ["username,password", "user,pass", "username,credential"];
+    let titles = ["Users,", "Our users, March 2026", "Exported on,2026-03-01"];
+    let users = ["adam,a1", "Anna Smith,s3cret", "eve,\"hello, world\"", "bob;hunter2"];
+    let mut accepted_count = 0;
+    for mut lines in all_sequences(&[&headers[..], &titles, &users].concat(), 3) {
+        lines.push("zoe,pw1");
+        let text = lines.join("\n");
+        for has_header in [None, Some(true)] {
+            let Ok(file) = parse_user_file(&text, &HashFormatArgs::default(), has_header) else { continue };
+            accepted_count += 1;
+            let user_lines: Vec<usize> = file.users.iter().map(|user| user.line).collect();
+            let accounted = [&file.skipped_lines[..], file.header_line.as_slice(), &user_lines].concat();
+            assert_eq!(accounted, [1, 2, 3, 4], "{text}");
+            for line in &file.skipped_lines {
+                assert!(!["adam,a1", "bob;hunter2"].contains(&lines[line - 1]), "a plain user is skipped: {text}");
+            }
+            assert!(file.users.iter().all(|user| !headers.contains(&lines[user.line - 1])), "{text}");
+        }
+    }
+    assert!(accepted_count > 50, "only {accepted_count} files were accepted");
+}
+
+#[test]
+fn title_is_reported_above_a_header_and_refused_without_one() {
+    let file = parse_user_file("Users;March 2026\n\nname;password\neve;s3cret", &HashFormatArgs::default(), None);
+    assert_eq!(file.expect("failed to parse users").skipped_lines, [1]);
+    let ambiguous = Err((1, UserLineError::AmbiguousHeader.to_string()));
+    assert_eq!(parse_users("Our users, March 2026\neve,s3cret"), ambiguous);
+}
+
 #[test]
 fn user_that_a_node_would_refuse_invalidates_the_file() {
     let hash = "$2b$04$6pR11ENG7uX1Qhjf1IJUeOwngbmbl8npgyL2tdskSF19vzQRrGZfq";
