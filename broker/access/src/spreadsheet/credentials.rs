@@ -237,7 +237,7 @@ pub fn parse_device_table(text: &str) -> Result<CsvTable<'_>, CsvError> {
     }
 }
 
-/// Returns the number of a line that may or may not be an entry.
+/// Returns the number of the first line that could be an entry as well as a title or a header.
 pub fn ambiguous_line(table: &CsvTable<'_>) -> Option<usize> {
     let at_start = match table.header {
         Some(_) => table.title_rows.iter().find(|row| !may_be_title(row)),
@@ -271,7 +271,7 @@ fn unknown_header_or_title<'r, 'a>(rows: &'r [CsvRow<'a>]) -> Option<&'r CsvRow<
     None
 }
 
-/// Returns whether a row has several words, or only one value whichever separator it uses.
+/// Returns whether a row has a value with a space in it, or only one value. Every supported separator divides values here.
 fn may_be_title(row: &CsvRow<'_>) -> bool {
     let values = row.cells.iter().flat_map(|cell| cell.split(CELL_SEPARATORS)).map(str::trim);
     let values: Vec<&str> = values.filter(|value| !value.is_empty()).collect();

@@ -19,8 +19,7 @@ use serde_json::Value;
 use super::choices::api_enum;
 use super::client::AdminClient;
 use super::error::CtlError;
-use super::input::{read_secret, read_text_file};
-use super::users::warn_of_skipped_lines;
+use super::input::{read_secret, read_text_file, warn_of_skipped_lines};
 use crate::terminal::{columns, format_value, parse_duration_arg, print_scalar_fields, progress_bar};
 
 /// How many lines of a device import are sent in one request.

@@ -90,3 +90,10 @@ pub fn read_bytes(file: &Path) -> Result<Vec<u8>, CtlError> {
 fn display_name(file: &Path) -> String {
     if file == Path::new("-") { "standard input".into() } else { file.display().to_string() }
 }
+
+/// Prints a warning for each line that an import has skipped because it is above the file's header.
+pub(super) fn warn_of_skipped_lines(file: &Path, lines: &[usize]) {
+    for line in lines {
+        eprintln!("warning: {}, line {line}: skipped as a title, because it is above the header", file.display());
+    }
+}

@@ -17,7 +17,7 @@ use serde_json::json;
 use self::file::{HashFormatArgs, InvalidUserLine, UserFile, UserLine, parse_user_file};
 use super::client::AdminClient;
 use super::error::CtlError;
-use super::input::{read_secret, read_text_file};
+use super::input::{read_secret, read_text_file, warn_of_skipped_lines};
 use crate::terminal::{TextTable, columns, format_count_were, progress_bar};
 
 #[derive(Debug, Subcommand)]
@@ -155,13 +155,6 @@ impl AdminClient<'_> {
         });
         self.print_json_or(&summary, || print_summary(&names, header_line, &ignored_columns));
         Ok(())
-    }
-}
-
-/// Names the lines above the header of an imported file.
-pub(super) fn warn_of_skipped_lines(file: &Path, lines: &[usize]) {
-    for line in lines {
-        eprintln!("warning: {}, line {line}: skipped as a title, because it is above the header", file.display());
     }
 }
 

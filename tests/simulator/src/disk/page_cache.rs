@@ -45,7 +45,7 @@ impl CacheLoss {
 #[derive(Default)]
 pub struct PageCache {
     inodes: BTreeMap<u64, Inode>,
-    /// The number of inodes at which deleted files are closed next.
+    /// [`Self::forget_deleted_files`] does nothing until `inodes` has this many entries.
     next_cleanup_at: usize,
 }
 

@@ -203,11 +203,11 @@ fn users_from_password_file(text: &str) -> Result<UserFile, InvalidUserLine> {
 
 fn read_table(text: &str, has_header: Option<bool>) -> Result<CsvTable<'_>, InvalidUserLine> {
     let table = CsvTable::parse(text, |columns| has_header != Some(false) && is_header(columns));
-    let has_no_certain_header = match &table {
+    let has_no_certain_header = || match &table {
         Ok(table) => table.header.is_none() || ambiguous_line(table).is_some(),
         Err(error) => error.kind == CsvErrorKind::AmbiguousSeparator,
     };
-    let table = if has_header == Some(true) && has_no_certain_header {
+    let table = if has_header == Some(true) && has_no_certain_header() {
         // A spreadsheet pads a title with empty cells.
         CsvTable::parse(text, |columns| columns.iter().filter(|column| !column.is_empty()).count() > 1)?
     } else {
