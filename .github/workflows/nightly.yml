@@ -34,6 +34,7 @@ jobs:
           - mutants --long
           - fuzz --long
           - budget --long
+          - costs --long
           - upgrade --long
           - record --long
           - benchmarks --long

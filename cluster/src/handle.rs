@@ -18,6 +18,7 @@ mod shard_layout;
 mod shared_groups;
 mod status;
 mod stopping;
+mod subscriptions;
 mod tenants;
 mod upgrade;
 
@@ -28,7 +29,9 @@ use futures_util::future::BoxFuture;
 use rollcall_schema::ids::{GroupId, NodeId};
 use rollcall_state::roster::Roster;
 use rollcall_storage::DataDir;
+use rollcall_util::long_work::LongWorkQueue;
 
+use crate::admission::state_budget::StateUse;
 use crate::consensus::leader_client::LeaderAccess;
 use crate::consensus::lease::NodeLeases;
 use crate::node::config::ClusterNodeConfig;
@@ -51,10 +54,11 @@ pub use lifecycle::{NodeLifecycle, NotReadyReason};
 pub use members::{Members, OperationError};
 pub use registry::Registry;
 pub use retained::{EarlyReadIndexes, RetainedStore};
-pub use sessions::{Sessions, SubscribeOutcome, SubscriptionLimits};
+pub use sessions::Sessions;
 pub use shard_layout::{ShardLayout, ShardStatus};
 pub use shared_groups::SharedQueues;
 pub use status::{ClusterStatus, PeerStatus, RaftGroupStatus, ShardTotals};
+pub use subscriptions::{SubscribeOutcome, SubscriptionLimits};
 pub use tenants::{EnableTenantsError, Tenants};
 
 /// A handle to the local node's part in the cluster. It is cheap to clone.
@@ -101,6 +105,16 @@ impl Cluster {
 
     pub fn retained(&self) -> &RetainedStore {
         &self.inner.retained
+    }
+
+    /// Returns how much of the state budget is in use. The caller must not hold a lock on replicated state.
+    pub fn state_use(&self) -> StateUse {
+        self.shards().state_budget().current_use()
+    }
+
+    /// Returns the queue in which this node's tasks with long work take turns.
+    pub fn long_work(&self) -> &LongWorkQueue {
+        &self.shards().long_work
     }
 
     pub fn delayed(&self) -> &DelayedMessages {

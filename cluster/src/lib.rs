@@ -12,6 +12,7 @@
 //! - `shared_group`: delivers the queues of shared subscriptions to their members
 //! - `shard`: commands to shards, and reads from local and remote replicas
 //! - `tenants`: the quotas that are in force, and the limits on rates and events
+//! - `admission`: whether a message is stored, waits or is refused, and the budget for the state in memory
 //! - `consensus`: batching and proposing commands, leases, and the glue to openraft
 //! - `transport`: connections, streams and links between nodes
 //! - `replica`: the local copies of the roster and the shards, and the event log
@@ -21,6 +22,7 @@
 //!
 //! The pure state machines in `rollcall-state` define what the log entries mean.
 
+mod admission;
 mod consensus;
 mod handle;
 mod membership;
@@ -37,6 +39,8 @@ mod tenants;
 pub mod testing;
 mod transport;
 
+pub use admission::state_budget::StateUse;
+pub use admission::{MessageOrigin, NotAdmitted, ReachedLimit, StoragePermit, StorageTarget, WaitCause};
 pub use consensus::changes::ChangeStatus;
 pub use consensus::error::ClusterError;
 pub use consensus::groups::RaftGroupError;
@@ -69,15 +73,15 @@ pub use rollcall_state::delayed::{DelayedId, DelayedMessage};
 pub use rollcall_storage::{
     DiskSpace, FileStore, FileStoreError, PendingFile, RaftLogStats, is_data_dir_empty, is_sha256, node_entries,
 };
-pub use shard::tenant_storage::{RetainedRoom, StoragePriority, StorageRefusal, TenantStorage};
+pub use shard::tenant_storage::TenantStorage;
 pub use shard::{
-    DELAY_QUEUE_CONNECTION, InFlightPermit, InboxDepth, InboxMessage, InboxReader, InboxState, OrderingPermit,
-    PublishSource, ReadLimit, RetainFuture, RetainedMessagePage, RetainedReadPoint, ShardResponse, ShardResponseFuture,
-    SpillAllowance, StorageBackpressure,
+    DELAY_QUEUE_CONNECTION, InboxDepth, InboxMessage, InboxReader, InboxState, OrderingPermit, PublishSource,
+    ReadLimit, RetainFuture, RetainedMessagePage, RetainedReadPoint, ShardResponse, ShardResponseFuture,
+    SpillAllowance,
 };
-pub use shared_group::{QueueRoom, Settlement, SharedGroupMember, SharedGroupMemberOptions, SharedGroupMessage};
+pub use shared_group::{Settlement, SharedGroupMember, SharedGroupMemberOptions, SharedGroupMessage};
 pub use start::{ClusterStartError, OpenedCluster};
-pub use tenants::{EventCause, RateAdmission, RateLimiter, TenantRates};
+pub use tenants::{RateLimiter, TenantRates};
 pub use transport::forward;
 pub use transport::handshake_limiter::{HandshakeLimiter, HandshakePermit};
 pub use transport::relay::{RelayError, RelayHandler, RelayResponse};

@@ -59,7 +59,7 @@ use crate::replica::feed::EventFeed;
 use crate::replica::observer::{ClusterObserver, NoBroker};
 use crate::replica::pending::PendingProposals;
 use crate::replica::qos0_connections::Qos0Connections;
-use crate::replica::replicated::{FrozenState, ReplicatedState};
+use crate::replica::replicated::{FrozenState, MemoryPressure, ReplicatedState};
 use crate::replica::retained_reports::RetainedProgress;
 use crate::replica::state_lock::{StateLock, StateReadGuard};
 use crate::replica::ticker::AdaptiveTicker;
@@ -85,6 +85,8 @@ pub struct RosterReplica {
     /// Increases whenever the routes change. A match that was made under another generation may be stale.
     routes_generation: AtomicU64,
     feed: EventFeed,
+    /// The [cost](rollcall_state::cost) of the roster and the routes. It is written before a proposal learns its outcome.
+    cost_bytes: AtomicU64,
     /// The index of the last applied entry.
     applied: watch::Sender<LogIndex>,
     /// The index of the last entry that needs the barrier. Callers wait for the barrier only up to this index.
@@ -121,6 +123,7 @@ impl RosterReplica {
             routes: StateLock::new(RouteTable::with_min_logged_sessions(me, min_logged_sessions)),
             routes_generation: AtomicU64::new(1),
             feed,
+            cost_bytes: AtomicU64::new(0),
             applied: watch::Sender::new(LogIndex(0)),
             route_index: AtomicU64::new(0),
             last_will: AtomicU64::new(0),
@@ -172,6 +175,11 @@ impl RosterReplica {
     #[inline]
     pub(crate) fn tenants_generation(&self) -> u64 {
         self.tenants_generation.load(Ordering::Acquire)
+    }
+
+    /// Returns the [cost](rollcall_state::cost) of the roster and the routes, without a lock.
+    pub(crate) fn cost_bytes(&self) -> u64 {
+        self.cost_bytes.load(Ordering::Acquire)
     }
 
     pub fn node_id(&self) -> NodeId {
@@ -271,7 +279,7 @@ impl RosterReplica {
     }
 
     fn apply_batch(&self, index: LogIndex, time: LogTime, batch: &RosterBatch) -> io::Result<()> {
-        let (effects, delivered) = {
+        let (effects, delivered, roster_bytes) = {
             let mut roster = self.roster.write();
             self.last_batch_index.store(index.0, Ordering::Release);
             let effects = roster.apply(time, batch);
@@ -282,9 +290,10 @@ impl RosterReplica {
                 self.update_tenants(&roster);
             }
             self.clock.observe(roster.time());
-            (effects, roster.wills().delivered_up_to())
+            (effects, roster.wills().delivered_up_to(), roster.cost_bytes())
         };
         self.apply_route_changes(&effects);
+        self.cost_bytes.store(roster_bytes + self.routes().cost_bytes(), Ordering::Release);
         self.update_will_recipients(&effects);
         let epoch = self.epoch.get();
         let is_own = batch.node() == self.me && self.pending.is_in_flight(batch.node_epoch(), batch.number);
@@ -453,6 +462,7 @@ impl RosterReplica {
         }
         will_recipients.update(&roster, &routes);
         *self.will_recipients.lock() = will_recipients;
+        self.cost_bytes.store(roster.cost_bytes() + routes.cost_bytes(), Ordering::Release);
         drop(routes);
         self.routes_generation.fetch_add(1, Ordering::AcqRel);
         self.retained_progress.record_route_change();
@@ -505,6 +515,17 @@ impl ReplicatedState for RosterReplica {
         const AVERAGE_SESSION_BYTES: u64 = 256;
         let roster = self.roster();
         roster.sessions().count() as u64 * AVERAGE_SESSION_BYTES + roster.total_will_bytes()
+    }
+
+    fn memory_pressure(&self) -> MemoryPressure {
+        if self.feed.has_too_many_unwritten() { MemoryPressure::Exceeded } else { MemoryPressure::Low }
+    }
+
+    fn spill(&self) {
+        // The feed's own task meets the same failure, and stops the node.
+        if let Err(error) = self.feed.write_backlog() {
+            tracing::debug!(%error, "failed to write events");
+        }
     }
 
     fn check_invariants(&self) {

@@ -40,10 +40,13 @@ use rollcall_schema::roster::ShardPlacement;
 use rollcall_schema::shard::{SetRetained, ShardCommand, shard_command, shard_outcome};
 use rollcall_state::inbox::Inbox;
 use rollcall_state::shard_map::ShardMap;
+use rollcall_util::long_work::LongWorkQueue;
 use rollcall_util::watch::WatchExt as _;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
 use tokio::time::{sleep, timeout, timeout_at};
 
+use crate::admission::ReachedLimit;
+use crate::admission::state_budget::StateBudget;
 use crate::consensus::error::ClusterError;
 use crate::consensus::groups::RaftGroups;
 use crate::node::memory::MemoryBudget;
@@ -67,7 +70,7 @@ pub use crate::replica::shard::ShardReplica;
 pub use crate::replica::spills::SpillAllowance;
 use client::ShardClient;
 use in_flight::InFlightMessages;
-pub use in_flight::{InFlightPermit, StorageBackpressure};
+pub(crate) use in_flight::InFlightPermit;
 use inbox_lanes::InboxLanePool;
 pub use ordering::OrderingPermit;
 pub use queue::PublishSource;
@@ -94,6 +97,7 @@ pub struct ShardRouter {
     /// One permit for each of [`MAX_FETCHING_BYTES`].
     fetch_permits: Semaphore,
     in_flight: Arc<InFlightMessages>,
+    pub(crate) long_work: LongWorkQueue,
     inbox_lanes: InboxLanePool,
 }
 
@@ -107,6 +111,7 @@ impl ShardRouter {
             payloads: PayloadPool::default(),
             fetch_permits: Semaphore::new(MAX_FETCHING_BYTES),
             in_flight: Arc::default(),
+            long_work: LongWorkQueue::default(),
             inbox_lanes: InboxLanePool::default(),
         })
     }
@@ -192,7 +197,7 @@ impl ShardRouter {
         Box::pin(async move {
             let response = response.await?;
             if let shard_outcome::Kind::Full(_) = response.outcome {
-                return Err(ClusterError::TooManyRetained);
+                return Err(ClusterError::Refused(ReachedLimit::Retained));
             }
             if let Some(position) = &response.predecessor {
                 let shard = if position.shard == 0 { response.shard } else { GroupId(position.shard) };
@@ -255,14 +260,14 @@ impl ShardRouter {
 
     /// Returns whether the local replica of the shard is short of memory until it has written messages to files. One that is
     /// catching up does not count, because no commit waits for it.
-    pub fn is_spilling(&self, shard: GroupId) -> bool {
+    pub(crate) fn is_spilling(&self, shard: GroupId) -> bool {
         self.groups().bodies().spills.is_spilling(shard)
             && self.groups().shard(shard).is_some_and(|replica| replica.has_caught_up())
     }
 
     /// Charges a message to its publisher if one of `shards` [is spilling](Self::is_spilling). Returns that shard if the
     /// publisher must be held back with [`Self::wait_for_spill`].
-    pub fn spill_to_wait_for(
+    pub(crate) fn spill_to_wait_for(
         &self,
         mut shards: impl Iterator<Item = GroupId>,
         allowance: &mut SpillAllowance,
@@ -273,7 +278,7 @@ impl ShardRouter {
     }
 
     /// Waits until a publisher that [`Self::spill_to_wait_for`] has held back should try again.
-    pub async fn wait_for_spill(&self, shard: GroupId) {
+    pub(crate) async fn wait_for_spill(&self, shard: GroupId) {
         self.groups().bodies().spills.wait_for_end(shard).await;
     }
 
@@ -305,7 +310,7 @@ impl ShardRouter {
 
     /// Waits until a message that had no room on the shard's disks should be tried again: [`Self::is_low_on_disk`] is
     /// false, and some time has passed, because a large message may not fit even then.
-    pub async fn wait_for_disk_space(&self, shard: GroupId) {
+    pub(crate) async fn wait_for_disk_space(&self, shard: GroupId) {
         let mut low_nodes = self.env.disk_space.watch();
         loop {
             // Check periodically too, because the shard may move to other nodes, or stop needing the low one.
@@ -323,6 +328,10 @@ impl ShardRouter {
 
     fn memory(&self) -> &MemoryBudget {
         &self.env.config.memory
+    }
+
+    pub(crate) fn state_budget(&self) -> &StateBudget {
+        &self.env.local_status.state_budget
     }
 
     fn local_replicas(&self) -> impl Iterator<Item = Arc<ShardReplica>> {

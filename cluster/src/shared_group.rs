@@ -15,7 +15,6 @@ pub(crate) mod room;
 mod source;
 
 pub use member::{Settlement, SharedGroupMember, SharedGroupMemberOptions, SharedGroupMessage};
-pub use room::QueueRoom;
 
 /// The maximum number of frames that wait on a stream to a node. Each has at least one message, so the members' windows
 /// are the tighter limit.

@@ -185,7 +185,8 @@ impl Cluster {
         let NodeStorage { data_dir, replicated, bodies, files, disk_space, former_cluster } = disk;
         let ReplicatedStores { log, had_end_mark, snapshot_indexes, events } = replicated;
         observe_log_syncs(&log, &config, disk_space.clone());
-        let feed = EventFeed::new(events, config.max_cached_events, config.max_stored_events);
+        let feed =
+            EventFeed::new(events, config.max_cached_events, config.max_stored_events).on_disk(disk_space.clone());
         let replica = Arc::new(RosterReplica::new(NodeId(data_dir.node_id()), feed));
         let presence = Arc::new(PresenceHistory::new(replica.clone(), data_dir.presence_dir()));
         let peers = PeerConnections::new(&config, tls);
@@ -322,7 +323,7 @@ impl Cluster {
         let commands = lifecycle.commands.clone();
         let inboxes = with_components!(node, Inboxes { config, replica, groups; shards: shards.clone() });
         let sessions = with_components!(node, Sessions {
-            config, replica, peers, disk_space, session_expiry_max, peer_monitor;
+            config, replica, peers, disk_space, session_expiry_max, peer_monitor, state_budget;
             commands: commands.clone(),
             inboxes: inboxes.clone(),
         });
@@ -365,7 +366,7 @@ impl Cluster {
             links: OutboundLinks::new(node.config.clone(), node.replica.clone(), node.peers.clone()),
         });
         let registry = with_components!(node, Registry {
-            config, replica, groups, peers, leader_access;
+            config, state_budget, replica, groups, peers, leader_access;
             commands,
         });
         let parts = with_components!(node, ClusterParts {

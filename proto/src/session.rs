@@ -353,6 +353,12 @@ impl Session {
         self.outbound.queued_bytes()
     }
 
+    /// Returns the memory that the client's own packets take: its unanswered requests, and its aliases for long topics.
+    #[inline]
+    pub fn input_bytes(&self) -> usize {
+        self.requests.memory_bytes() + self.inbound.excess_alias_bytes()
+    }
+
     /// Returns the number of QoS 1 and 2 messages that are sent but not acknowledged.
     pub fn in_flight(&self) -> usize {
         self.outbound.in_flight()

@@ -294,6 +294,27 @@ impl EventLog {
         appender.record_failure("removing old events", result)
     }
 
+    /// Deletes the oldest segments until the others take at most `max_bytes`, or only the last one is left.
+    ///
+    /// # Errors
+    /// If the disk fails. All later writes then fail too.
+    pub fn retain_bytes(&self, max_bytes: u64) -> io::Result<()> {
+        let mut appender = self.lock()?;
+        let mut kept_bytes = 0;
+        let fits = |segment: &&EventSegmentFile| {
+            kept_bytes += segment.size_bytes();
+            kept_bytes <= max_bytes
+        };
+        let oldest_kept = self.segments.read().iter().rev().take_while(fits).last().map(EventSegmentFile::first_seq);
+        let result = self.delete_segments_before(oldest_kept.unwrap_or(appender.next_seq));
+        appender.record_failure("removing old events", result)
+    }
+
+    /// Returns the size of all segments.
+    pub fn size_bytes(&self) -> u64 {
+        self.segments.read().iter().map(EventSegmentFile::size_bytes).sum()
+    }
+
     /// Deletes the segments whose events all come before `needed`, except the last segment.
     fn delete_segments_before(&self, needed: u64) -> io::Result<()> {
         let segments = self.segments.read();

@@ -25,6 +25,8 @@ pub enum BuildTarget {
     Broker(BuildProfile),
     /// The `rollcall-chaos` binary.
     Chaos(BuildProfile),
+    /// The `rollcall-counted` binary.
+    CountedBroker,
     /// An integration test, by name.
     Test(&'static str),
     /// The `rollcall-tools` binary.
@@ -41,7 +43,7 @@ impl BuildTarget {
     fn stage_name(self) -> &'static str {
         use BuildProfile::{Dev, Release};
         match self {
-            Self::Broker(Dev) | Self::Chaos(Dev) => "build/programs",
+            Self::Broker(Dev) | Self::Chaos(Dev) | Self::CountedBroker => "build/programs",
             Self::Test(_) | Self::Tools(Dev) => "build/suites",
             Self::DefaultTests => "build/tests",
             Self::UnitTests => "build/unit-tests",
@@ -80,6 +82,7 @@ impl BuildStage {
             match target {
                 BuildTarget::Broker(profile) => arguments.extend(binary_arguments("rollcall", profile)),
                 BuildTarget::Chaos(profile) => arguments.extend(binary_arguments("rollcall-chaos", profile)),
+                BuildTarget::CountedBroker => arguments.extend(binary_arguments("rollcall-counted", BuildProfile::Dev)),
                 BuildTarget::Tools(profile) => arguments.extend(binary_arguments("rollcall-tools", profile)),
                 BuildTarget::Test(name) => arguments.extend([vec!["--test", name]]),
                 BuildTarget::DefaultTests => return vec![vec!["test", "--no-run"]],

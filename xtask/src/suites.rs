@@ -7,6 +7,7 @@ mod budget;
 mod chaos;
 mod clients;
 mod cluster;
+mod costs;
 mod docs;
 mod forwarding;
 mod fuzz;
@@ -47,6 +48,7 @@ pub const SUITES: &[Suite] = &[
     interop::SUITE,
     packaging::SUITE,
     budget::SUITE,
+    costs::SUITE,
     fuzz::SUITE,
     upgrade::SUITE,
     cluster::SUITE,

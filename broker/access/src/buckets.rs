@@ -4,57 +4,15 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::net::{IpAddr, Ipv6Addr};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use rollcall_proto::time::BootTime;
+use rollcall_util::bucket::{BucketRate, TokenBucket};
 
 /// The maximum number of sources that have a bucket.
 const MAX_TRACKED_SOURCES: usize = 65_536;
 /// The number of buckets that an eviction keeps at most. The headroom spreads its cost over many new sources.
 const SOURCES_AFTER_EVICTION: usize = MAX_TRACKED_SOURCES / 4 * 3;
-const MICROTOKENS_PER_TOKEN: u64 = 1_000_000;
-
-/// The capacity and refill rate of a token bucket.
-#[derive(Debug, Clone, Copy)]
-pub struct BucketRate {
-    pub burst: u64,
-    pub per_second: u64,
-}
-
-/// A token bucket that counts millionths of a token: at a rate of one token per second, each microsecond adds one.
-#[derive(Debug, Clone, Copy)]
-struct TokenBucket {
-    microtokens: u64,
-    /// The time of the last refill. It advances in whole microseconds, so that no fraction is lost.
-    refilled_at: BootTime,
-}
-
-impl TokenBucket {
-    fn full(rate: BucketRate, now: BootTime) -> Self {
-        TokenBucket { microtokens: rate.burst.saturating_mul(MICROTOKENS_PER_TOKEN), refilled_at: now }
-    }
-
-    fn refill(&mut self, rate: BucketRate, now: BootTime) {
-        let elapsed_us = now.since(self.refilled_at).as_micros() as u64;
-        let gained = elapsed_us.saturating_mul(rate.per_second);
-        self.microtokens =
-            self.microtokens.saturating_add(gained).min(rate.burst.saturating_mul(MICROTOKENS_PER_TOKEN));
-        self.refilled_at = self.refilled_at + Duration::from_micros(elapsed_us);
-    }
-
-    fn has_token(&self) -> bool {
-        self.microtokens >= MICROTOKENS_PER_TOKEN
-    }
-
-    fn subtract_token(&mut self) {
-        self.microtokens -= MICROTOKENS_PER_TOKEN;
-    }
-
-    fn is_full(&self, rate: BucketRate) -> bool {
-        self.microtokens >= rate.burst.saturating_mul(MICROTOKENS_PER_TOKEN)
-    }
-}
 
 /// What has its own bucket: an address, or an address with the hash of a username.
 pub trait RateSource: Copy + Ord + Hash {
@@ -85,11 +43,8 @@ pub struct SourceRateLimiter<S = IpAddr> {
 
 impl<S: RateSource> SourceRateLimiter<S> {
     /// Creates a limiter that applies `rate` both to each source and to all sources together.
-    pub fn new(rate: BucketRate, now: BootTime) -> Self {
-        SourceRateLimiter {
-            node: Some(Mutex::new(TokenBucket::full(rate, now))),
-            ..SourceRateLimiter::per_source_only(rate)
-        }
+    pub fn new(rate: BucketRate) -> Self {
+        SourceRateLimiter { node: Some(Mutex::default()), ..SourceRateLimiter::per_source_only(rate) }
     }
 
     /// Creates a limiter that applies `rate` to each source, without a limit for the node.
@@ -97,7 +52,7 @@ impl<S: RateSource> SourceRateLimiter<S> {
         SourceRateLimiter { rate: Mutex::new(rate), node: None, sources: Mutex::default() }
     }
 
-    /// Changes the rate. Buckets keep their tokens, up to the new capacity.
+    /// Changes the rate. What the sources have spent stays spent.
     pub fn set_rate(&self, rate: BucketRate) {
         *self.rate.lock() = rate;
     }
@@ -105,10 +60,7 @@ impl<S: RateSource> SourceRateLimiter<S> {
     /// Returns whether the source has a token left, without taking it.
     pub fn has_token(&self, source: S, now: BootTime) -> bool {
         let rate = *self.rate.lock();
-        self.sources.lock().get_mut(&source.bucket_key()).is_none_or(|bucket| {
-            bucket.refill(rate, now);
-            bucket.has_token()
-        })
+        self.sources.lock().get(&source.bucket_key()).is_none_or(|bucket| bucket.has(1.0, rate, now))
     }
 
     /// Takes one token from the source's bucket and one from the node's. Returns false and takes nothing if either is
@@ -120,20 +72,10 @@ impl<S: RateSource> SourceRateLimiter<S> {
         if sources.len() >= MAX_TRACKED_SOURCES && !sources.contains_key(&source) {
             evict_fullest_buckets(&mut sources, rate, now);
         }
-        let bucket = sources.entry(source).or_insert_with(|| TokenBucket::full(rate, now));
-        bucket.refill(rate, now);
-        let mut node = self.node.as_ref().map(|node| node.lock());
-        if let Some(node) = &mut node {
-            node.refill(rate, now);
-        }
-        let admitted = bucket.has_token() && node.as_ref().is_none_or(|node| node.has_token());
-        if admitted {
-            bucket.subtract_token();
-            if let Some(node) = &mut node {
-                node.subtract_token();
-            }
-        }
-        admitted
+        let bucket = sources.entry(source).or_default();
+        bucket.has(1.0, rate, now)
+            && self.node.as_ref().is_none_or(|node| node.lock().try_take(1.0, rate, now))
+            && bucket.try_take(1.0, rate, now)
     }
 }
 
@@ -143,15 +85,12 @@ impl<S: RateSource> SourceRateLimiter<S> {
 /// limit by sending from many other addresses. Instead, the fullest buckets are evicted first: an empty one is only
 /// evicted if [`SOURCES_AFTER_EVICTION`] others are just as empty.
 fn evict_fullest_buckets<S: RateSource>(sources: &mut HashMap<S, TokenBucket>, rate: BucketRate, now: BootTime) {
-    sources.retain(|_, bucket| {
-        bucket.refill(rate, now);
-        !bucket.is_full(rate)
-    });
+    sources.retain(|_, bucket| bucket.spent(rate, now) > 0.0);
     if sources.len() <= SOURCES_AFTER_EVICTION {
         return;
     }
-    let mut balances: Vec<_> = sources.iter().map(|(source, bucket)| (bucket.microtokens, *source)).collect();
-    balances.select_nth_unstable(SOURCES_AFTER_EVICTION);
+    let mut balances: Vec<_> = sources.iter().map(|(source, bucket)| (bucket.spent(rate, now), *source)).collect();
+    balances.select_nth_unstable_by(SOURCES_AFTER_EVICTION, |a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
     for (_, source) in &balances[SOURCES_AFTER_EVICTION..] {
         sources.remove(source);
     }
@@ -170,7 +109,7 @@ mod tests {
     use super::*;
 
     fn new_limiter(burst: u64, per_second: u64) -> SourceRateLimiter {
-        SourceRateLimiter::new(BucketRate { burst, per_second }, BootTime::from_millis(0))
+        SourceRateLimiter::new(BucketRate::new(burst, per_second))
     }
 
     fn address(text: &str) -> IpAddr {
@@ -214,7 +153,7 @@ mod tests {
             (0..10).filter(|host| limiter.try_acquire([192, 0, 2, *host].into(), BootTime::from_millis(0))).count()
         };
         assert_eq!(admitted(&new_limiter(3, 10)), 3);
-        assert_eq!(admitted(&SourceRateLimiter::per_source_only(BucketRate { burst: 3, per_second: 10 })), 10);
+        assert_eq!(admitted(&SourceRateLimiter::per_source_only(BucketRate::new(3, 10))), 10);
     }
 
     #[test]
@@ -235,7 +174,7 @@ mod tests {
 
     #[test]
     fn throttled_source_stays_throttled_when_other_sources_are_evicted() {
-        let limiter = SourceRateLimiter::per_source_only(BucketRate { burst: 2, per_second: 0 });
+        let limiter = SourceRateLimiter::per_source_only(BucketRate::new(2, 0));
         let now = BootTime::from_millis(0);
         let throttled = address("192.0.2.1");
         assert_eq!([now; 3].map(|now| limiter.try_acquire(throttled, now)), [true, true, false]);

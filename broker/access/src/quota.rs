@@ -10,91 +10,63 @@ use parking_lot::Mutex;
 use rollcall_config::RateLimits;
 use rollcall_proto::message::Message;
 use rollcall_proto::time::BootTime;
+use rollcall_util::bucket::{BucketRate, TokenBucket};
 
-/// A token bucket that may go into debt. The caller then has to wait until the debt is repaid.
+/// A token bucket whose burst is one second of its rate.
 #[derive(Debug)]
-struct DebtBucket {
-    per_second: i64,
-    /// The balance in thousandths of a token: at a rate of one token per second, each millisecond adds one.
-    millitokens: i64,
-    /// The time of the last refill. It advances in whole milliseconds, so that no fraction is lost.
-    refilled_at: BootTime,
+struct PerSecondLimit {
+    rate: BucketRate,
+    bucket: TokenBucket,
 }
 
-impl DebtBucket {
-    fn new(per_second: u64, now: BootTime) -> Self {
-        let per_second = i64::try_from(per_second)
-            .unwrap_or(i64::MAX / MILLITOKENS_PER_TOKEN)
-            .clamp(1, i64::MAX / MILLITOKENS_PER_TOKEN);
-        DebtBucket { per_second, millitokens: per_second * MILLITOKENS_PER_TOKEN, refilled_at: now }
+impl PerSecondLimit {
+    fn new(per_second: u64) -> Self {
+        PerSecondLimit { rate: BucketRate::new(per_second.max(1), per_second.max(1)), bucket: TokenBucket::default() }
     }
 
-    fn refill(&mut self, now: BootTime) {
-        let elapsed_ms = now.since(self.refilled_at).as_millis() as u64;
-        let full = self.per_second * MILLITOKENS_PER_TOKEN;
-        let gained = i64::try_from(elapsed_ms).unwrap_or(i64::MAX);
-        self.millitokens = self.millitokens.saturating_add(gained.saturating_mul(self.per_second)).min(full);
-        self.refilled_at = self.refilled_at + Duration::from_millis(elapsed_ms);
+    /// Takes `amount` tokens, and returns how long the caller must wait before taking more.
+    fn take(&mut self, amount: usize, now: BootTime) -> Duration {
+        self.bucket.take(amount as f64, self.rate, now)
     }
 
-    /// Takes `amount` tokens, and returns how many milliseconds the caller must wait before taking more.
-    fn take_with_delay_ms(&mut self, amount: usize, now: BootTime) -> u64 {
-        self.refill(now);
-        self.millitokens = self.millitokens.saturating_sub((amount as i64).saturating_mul(MILLITOKENS_PER_TOKEN));
-        u64::try_from(-self.millitokens).map_or(0, |debt| debt.div_ceil(self.per_second.unsigned_abs()))
+    fn has(&self, amount: f64, now: BootTime) -> bool {
+        self.bucket.has(amount, self.rate, now)
     }
 
-    fn has_tokens(&mut self, count: i64, now: BootTime) -> bool {
-        self.refill(now);
-        self.millitokens >= count * MILLITOKENS_PER_TOKEN
-    }
-
-    fn return_one(&mut self) {
-        let full = self.per_second * MILLITOKENS_PER_TOKEN;
-        self.millitokens = self.millitokens.saturating_add(MILLITOKENS_PER_TOKEN).min(full);
-    }
-
-    /// Takes one token if it is available without going into debt.
     fn try_take_one(&mut self, now: BootTime) -> bool {
-        let has_token = self.has_tokens(1, now);
-        if has_token {
-            self.millitokens -= MILLITOKENS_PER_TOKEN;
-        }
-        has_token
+        self.bucket.try_take(1.0, self.rate, now)
     }
 }
-
-const MILLITOKENS_PER_TOKEN: i64 = 1000;
 
 /// A limit on connections that is shared by those that wait for it, and those that are refused at once. Neither kind can take
 /// more than half of the rate away from the other.
 #[derive(Debug)]
 struct ConnectRate {
-    all: DebtBucket,
+    all: PerSecondLimit,
     /// The half that waiting connections get even if the others have emptied `all`. They leave a debt there.
-    waiting_share: DebtBucket,
+    waiting_share: PerSecondLimit,
 }
 
 impl ConnectRate {
-    fn new(per_second: u64, now: BootTime) -> Self {
-        ConnectRate { all: DebtBucket::new(per_second, now), waiting_share: DebtBucket::new(per_second / 2, now) }
+    fn new(per_second: u64) -> Self {
+        ConnectRate { all: PerSecondLimit::new(per_second), waiting_share: PerSecondLimit::new(per_second / 2) }
     }
 
     /// Beyond their share, waiting connections leave half of the burst to the others.
     fn allows_reservation(&mut self, now: BootTime) -> bool {
-        self.waiting_share.has_tokens(1, now) || self.all.has_tokens(self.all.per_second / 2 + 1, now)
+        self.waiting_share.has(1.0, now) || self.all.has((self.all.rate.burst / 2.0).floor() + 1.0, now)
     }
 
     /// Returns whether the reservation counts towards the share of the waiting connections.
     fn reserve(&mut self, now: BootTime) -> bool {
-        self.all.take_with_delay_ms(1, now);
+        self.all.take(1, now);
         self.waiting_share.try_take_one(now)
     }
 
     fn refund(&mut self, is_from_share: bool) {
-        self.all.return_one();
+        self.all.bucket.refund(1.0, 0.0);
         if is_from_share {
-            self.waiting_share.return_one();
+            self.waiting_share.bucket.refund(1.0, 0.0);
         }
     }
 }
@@ -103,26 +75,25 @@ impl ConnectRate {
 #[derive(Debug)]
 pub struct RateQuota {
     connects: Option<Box<ConnectRate>>,
-    messages: Option<DebtBucket>,
-    bytes: Option<DebtBucket>,
+    messages: Option<PerSecondLimit>,
+    bytes: Option<PerSecondLimit>,
 }
 
 impl RateQuota {
     /// Creates the quota, or returns `None` if `rates` sets no limit.
-    pub fn new(rates: &RateLimits, now: BootTime) -> Option<Self> {
-        let new_bucket = |per_second: Option<u64>| per_second.map(|per_second| DebtBucket::new(per_second, now));
+    pub fn new(rates: &RateLimits) -> Option<Self> {
         let RateLimits { connect_rate, publish_rate, publish_byte_rate } = *rates;
         let is_limited = [connect_rate, publish_rate, publish_byte_rate].iter().any(Option::is_some);
-        let connects = connect_rate.map(|per_second| Box::new(ConnectRate::new(per_second, now)));
-        let [messages, bytes] = [publish_rate, publish_byte_rate].map(new_bucket);
+        let connects = connect_rate.map(|per_second| Box::new(ConnectRate::new(per_second)));
+        let [messages, bytes] = [publish_rate, publish_byte_rate].map(|per_second| per_second.map(PerSecondLimit::new));
         is_limited.then_some(RateQuota { connects, messages, bytes })
     }
 
     /// Charges a published message to the quota. Returns for how many milliseconds to stop reading from the client.
     pub fn charge_publish(&mut self, message: &Message, now: BootTime) -> u64 {
-        let messages = self.messages.as_mut().map_or(0, |bucket| bucket.take_with_delay_ms(1, now));
-        let bytes = self.bytes.as_mut().map_or(0, |bucket| bucket.take_with_delay_ms(message.memory_bytes(), now));
-        messages.max(bytes)
+        let messages = self.messages.as_mut().map(|limit| limit.take(1, now));
+        let bytes = self.bytes.as_mut().map(|limit| limit.take(message.memory_bytes(), now));
+        messages.max(bytes).unwrap_or_default().as_micros().div_ceil(1_000) as u64
     }
 }
 
@@ -132,8 +103,8 @@ pub struct SharedQuotas(Vec<Arc<Mutex<RateQuota>>>);
 
 impl SharedQuotas {
     /// Returns these quotas plus a new one for `rates`.
-    pub fn with_quota(&self, rates: &RateLimits, now: BootTime) -> Self {
-        let own = RateQuota::new(rates, now).map(|quota| Arc::new(Mutex::new(quota)));
+    pub fn with_quota(&self, rates: &RateLimits) -> Self {
+        let own = RateQuota::new(rates).map(|quota| Arc::new(Mutex::new(quota)));
         SharedQuotas(self.0.iter().cloned().chain(own).collect())
     }
 
@@ -204,7 +175,7 @@ mod tests {
     #[test]
     fn flood_of_either_kind_of_connection_leaves_the_other_half_of_the_rate() {
         let rates = RateLimits { connect_rate: Some(10), publish_rate: None, publish_byte_rate: None };
-        let quotas = SharedQuotas::default().with_quota(&rates, BootTime::from_millis(0));
+        let quotas = SharedQuotas::default().with_quota(&rates);
         let mut admitted = [0, 0];
         for now in (0..100_000).step_by(10).map(BootTime::from_millis) {
             admitted[0] += usize::from(quotas.try_admit_connection(now));
@@ -220,7 +191,7 @@ mod tests {
     fn reservations_leave_half_of_the_burst_and_are_refunded_unless_consumed() {
         let now = BootTime::from_millis(0);
         let rates = RateLimits { connect_rate: Some(4), publish_rate: None, publish_byte_rate: None };
-        let quotas = SharedQuotas::default().with_quota(&rates, now);
+        let quotas = SharedQuotas::default().with_quota(&rates);
         let [used, failed] = [(); 2].map(|()| quotas.try_reserve_connection(now).unwrap());
         assert!(quotas.try_reserve_connection(now).is_none());
         used.consume();
@@ -230,28 +201,28 @@ mod tests {
 
     #[test]
     fn burst_of_one_second_is_free_and_debt_causes_a_delay() {
-        let mut bucket = DebtBucket::new(10, BootTime::from_millis(0));
-        assert_eq!([4, 6].map(|amount| bucket.take_with_delay_ms(amount, BootTime::from_millis(0))), [0, 0]);
-        assert_eq!(bucket.take_with_delay_ms(5, BootTime::from_millis(0)), 500);
+        let mut bucket = PerSecondLimit::new(10);
+        assert_eq!([4, 6].map(|amount| bucket.take(amount, BootTime::from_millis(0)).as_millis()), [0, 0]);
+        assert_eq!(bucket.take(5, BootTime::from_millis(0)).as_millis(), 500);
         assert_eq!(
-            bucket.take_with_delay_ms(1, BootTime::from_millis(500)),
+            bucket.take(1, BootTime::from_millis(500)).as_millis(),
             100,
             "the old debt is repaid before the new one"
         );
         assert_eq!(
-            bucket.take_with_delay_ms(10, BootTime::from_millis(1_000_000)),
+            bucket.take(10, BootTime::from_millis(1_000_000)).as_millis(),
             0,
             "no more than a second's worth is kept"
         );
-        assert_eq!(bucket.take_with_delay_ms(1, BootTime::from_millis(1_000_000)), 100);
+        assert_eq!(bucket.take(1, BootTime::from_millis(1_000_000)).as_millis(), 100);
     }
 
     #[test]
     fn connections_are_limited_by_both_listener_and_node() {
         let rates = |connect_rate| RateLimits { connect_rate, publish_rate: None, publish_byte_rate: None };
-        let node = SharedQuotas::default().with_quota(&rates(Some(3)), BootTime::from_millis(0));
-        let one = node.with_quota(&rates(Some(1)), BootTime::from_millis(0));
-        let other = node.with_quota(&rates(None), BootTime::from_millis(0));
+        let node = SharedQuotas::default().with_quota(&rates(Some(3)));
+        let one = node.with_quota(&rates(Some(1)));
+        let other = node.with_quota(&rates(None));
         assert_eq!([0, 0, 1000].map(|now| one.try_admit_connection(BootTime::from_millis(now))), [true, false, true]);
         assert_eq!(
             [1000; 4]
@@ -261,6 +232,6 @@ mod tests {
                 .count(),
             2
         );
-        assert!(SharedQuotas::default().with_quota(&rates(None), BootTime::from_millis(0)).is_unlimited());
+        assert!(SharedQuotas::default().with_quota(&rates(None)).is_unlimited());
     }
 }

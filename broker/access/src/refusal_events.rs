@@ -9,10 +9,11 @@ use metrics::Counter;
 use rollcall_cluster::Cluster;
 use rollcall_config as config;
 use rollcall_schema::roster::ConnectionRefused;
+use rollcall_util::bucket::BucketRate;
 use rollcall_util::clock::boottime;
 use tokio::sync::Semaphore;
 
-use super::buckets::{BucketRate, SourceRateLimiter};
+use super::buckets::SourceRateLimiter;
 use super::{AccessDirectory, RejectedCertificate, refusal_log};
 
 /// The maximum number of events that are being proposed to the roster at once.
@@ -31,14 +32,14 @@ pub struct RefusalReporter {
 }
 
 fn refusal_event_rate(events: &config::EventsSection) -> BucketRate {
-    BucketRate { burst: events.refusal_burst, per_second: events.refusal_rate }
+    BucketRate::new(events.refusal_burst, events.refusal_rate)
 }
 
 impl RefusalReporter {
     pub fn new(events: &config::EventsSection, dropped: Counter) -> Self {
         RefusalReporter {
             permits: Semaphore::new(MAX_CONCURRENT_EVENTS),
-            rate_limiter: SourceRateLimiter::new(refusal_event_rate(events), boottime()),
+            rate_limiter: SourceRateLimiter::new(refusal_event_rate(events)),
             dropped,
         }
     }

@@ -4,13 +4,14 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use rollcall_util::bucket::BucketRate;
 use rollcall_util::clock::boottime;
-use rollcall_util::throttle::{LogLimiter, LogRate};
+use rollcall_util::throttle::LogLimiter;
 
 use crate::buckets::RateSource as _;
 
-const NODE_RATE: LogRate = LogRate { burst: 100, interval: Duration::from_millis(500) };
-const SOURCE_RATE: LogRate = LogRate { burst: 30, interval: Duration::from_secs(1) };
+const NODE_RATE: BucketRate = BucketRate::one_per(Duration::from_millis(500), 100);
+const SOURCE_RATE: BucketRate = BucketRate::one_per(Duration::from_secs(1), 30);
 /// Stands for the lines that name no address.
 const NO_SOURCE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 

@@ -6,6 +6,7 @@
 
 mod audit;
 mod auth;
+mod body_budget;
 mod cluster;
 mod condition;
 mod deferred;
@@ -69,6 +70,7 @@ use utoipa_axum::{router::UtoipaMethodRouterExt as _, routes};
 
 use auth::middleware::{AuthMiddlewareState, authorize_and_audit_request};
 use auth::role::Role::{Admin, Metrics, Operator, Viewer};
+use body_budget::{BodyBudget, charge_request_body};
 use cluster::{activity, backup, changes, diagnostics, nodes, reload};
 use registry::users::import as user_import;
 use registry::{access, access_check, ca_certificates, clients, device_certificates, dry_run, sinks};
@@ -76,6 +78,7 @@ use sessions::{bulk, connection, drops, import, messages, packets};
 
 pub use audit::backup::restore_audit_log;
 pub use auth::role::{RequiredRolesByRoute, Role};
+pub use body_budget::BodyCharge;
 pub use deferred::Deferred;
 pub use problem::Problem;
 pub use rollcall_api::warnings::WarningKind;
@@ -141,6 +144,7 @@ pub fn router(state: AdminState, extra_routes: ApiRoutes) -> Router {
     let routes =
         web_ui::add_routes(signin::add_routes(emqx::add_routes(openapi_documented_routes(extra_routes))), state.part());
     let (routes, roles) = routes.into_parts();
+    let body_budget = BodyBudget::new(state.part::<Arc<settings::ApiSettings>>().max_memory_bytes);
     let auth_state =
         AuthMiddlewareState { credentials: state.part(), cluster: state.part(), roles, journal: state.part() };
     routes
@@ -149,6 +153,7 @@ pub fn router(state: AdminState, extra_routes: ApiRoutes) -> Router {
             Problem::method_not_allowed(method.as_str(), uri.path())
         })
         .layer(axum::Extension(document))
+        .layer(middleware::from_fn_with_state(body_budget, charge_request_body))
         .layer(middleware::from_fn_with_state(Arc::new(auth_state), authorize_and_audit_request))
         .layer(middleware::from_fn(emqx::errors::convert_problems_to_emqx_errors))
         // Added after the layers, so that it bypasses the role check: pull consumers authenticate with their sink's

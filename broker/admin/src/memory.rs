@@ -52,5 +52,8 @@ pub(crate) fn render_memory_metrics(cluster: &Deferred<Cluster>, router: &Deferr
         page.add(&table::MEMORY_LIMIT, memory.limit as f64);
         page.add(&table::MEMORY_PRESSURE, f64::from(cluster.memory().pressure() as u8));
     }
+    let state = cluster.state_use();
+    page.add(&table::STATE_USED, state.used_bytes as f64);
+    page.add(&table::STATE_BUDGET, state.budget_bytes as f64);
     page.into_text()
 }

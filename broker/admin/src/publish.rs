@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use rollcall_api::messages::{PublishRequest, PublishResponse};
 use rollcall_cluster::Cluster;
-use rollcall_cluster::ClusterError;
+use rollcall_cluster::{ClusterError, ReachedLimit};
 use rollcall_core::router::{DelayError, InternalPublish, Router};
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Message;
@@ -141,7 +141,7 @@ async fn route_and_await_confirmation(
     }
     let recipient = client_id.as_deref().map(parse_client_id).transpose()?;
     let routed = router.publish_prepared(recipient, publish).await.map_err(|error| match error {
-        ClusterError::TenantQuota(quota) => {
+        ClusterError::Refused(ReachedLimit::Tenant(quota)) => {
             Problem::unavailable(describe_refusal(tenant::name_in(&message.topic).unwrap_or_default(), quota))
         }
         other => other.into(),

@@ -10,6 +10,8 @@ pub(crate) struct ApiSettings {
     pub event_node_format: EventNodeFormat,
     /// The size of the largest message that an inbox can hold.
     pub max_message_bytes: u64,
+    /// `node.max_memory`, as set or detected.
+    pub max_memory_bytes: u64,
     /// How long recent activity samples are kept (`http.history_retention`).
     pub history_retention: Duration,
     /// `http.grafana_url`, without credentials.
@@ -24,6 +26,7 @@ impl ApiSettings {
         Self {
             event_node_format: config.events.node_format,
             max_message_bytes: config.inbox.max_bytes,
+            max_memory_bytes: config.node.max_memory_bytes(),
             history_retention: config.http.history_retention,
             grafana_url: grafana_url.map(|url| SecretUrl::from(url).without_credentials().into()),
             cloud_event_source: (config.events.source.clone(), config.cluster.name.clone()),

@@ -75,6 +75,8 @@ warning_kinds! {
         "runbooks#no-room-for-a-replica", ["NeedsAttention"];
     MemoryLow: "memory_low", "Serving, but a node is short of memory",
         "runbooks#rollcallmemorylow", ["MemoryLow"];
+    StateFilling: "state_filling", "Serving, but sessions and retained topics are running out of memory",
+        "runbooks#the-state-budget-is-filling", ["NeedsAttention"];
     CertificateExpired: "certificate_expired", "Serving, but a certificate has expired",
         "runbooks#rollcallcertificateexpiring", ["CertificateExpiring"];
     HandshakesFailing: "handshakes_failing", "Serving, but connections fail before MQTT begins",

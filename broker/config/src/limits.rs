@@ -68,8 +68,9 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
     LimitEffect {
         keys: &["node.max_memory"],
         effect: "Near it, the node reads less ahead, then holds back or disconnects its largest users, and last refuses \
-                 connections.",
-        signals: "`rollcall_memory_pressure`, `rollcall_memory_disconnects_total`; alert `RollcallMemoryLow`",
+                 connections. Sessions, subscriptions and retained topics beyond the state budget are refused: 0x97.",
+        signals: "`rollcall_memory_pressure`, `rollcall_memory_disconnects_total`, `rollcall_state_used_bytes`; alert \
+                  `RollcallMemoryLow`",
     },
     LimitEffect {
         keys: &["inbox.max_memory"],
@@ -89,7 +90,7 @@ const LIMIT_EFFECTS: &[LimitEffect] = &[
     },
     LimitEffect {
         keys: &["delayed.max_publish_rate"],
-        effect: "Due messages are published late, in their order.",
+        effect: "Due messages are published late, each tenant's in their order.",
         signals: "`rollcall_delayed_published_total`",
     },
     LimitEffect {

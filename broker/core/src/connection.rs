@@ -185,6 +185,8 @@ pub struct Connection {
     next_wake_source: u8,
     /// Whether the [`MemoryGovernor`] knows of this connection.
     has_reported_buffers: bool,
+    /// Whether its next turn must wait behind those of other connections with long work.
+    has_long_work: bool,
 }
 
 /// The part of a connection's state that is freed once its session is online.
@@ -264,6 +266,7 @@ impl Connection {
             timer_deadline: TIMER_UNSET,
             next_wake_source: 0,
             has_reported_buffers: false,
+            has_long_work: false,
             client: ClientState::new(listener, connection_number, peername, certificate, accepted_at),
         }
     }
@@ -353,7 +356,7 @@ impl Connection {
                 self.client.session.handle_timeout(now);
                 if let Some(groups) = &mut self.deliveries.groups {
                     // The client may acknowledge only after a publish that the broker holds up, and a full backlog stops reading.
-                    let is_held = self.publishes.queue.blocks_input()
+                    let is_held = self.publishes.queue.blocks_input(&self.client.listener.memory)
                         || self.publishes.queue.is_rate_limited()
                         || self.backlog.is_full();
                     groups.handle_timeout(&mut self.client.session, is_held, now);

@@ -42,6 +42,12 @@ const MAX_UNADMITTED_PACKET_BYTES: u64 = 64 << 10;
 const ADMITTED_PACKET_DIVISOR: u64 = 32;
 /// An admitted packet keeps others waiting for this long, so that slow or stalled uploads cannot block them.
 const ADMISSION_TIME: Duration = Duration::from_secs(3);
+/// The buffers of all clients may take this fraction (1/n) of the limit before each is held to the minimum.
+const SPARE_MEMORY_DIVISOR: u64 = 8;
+/// One client may take this fraction (1/n) of what is left of that, so that stalled ones leave some to others.
+const SPARE_SHARE_DIVISOR: u64 = 8;
+/// This much of a waiting client's input is always read, so that its pings and its DISCONNECT are noticed.
+const MIN_WAITING_INPUT_BYTES: usize = 8 << 10;
 
 /// The buffers of one connection.
 #[derive(Clone, Copy)]
@@ -95,6 +101,20 @@ impl MemoryGovernor {
         }
         self.budget.record_client_buffers(old_bytes, size_bytes);
         size_bytes > old_bytes
+    }
+
+    /// Returns how much one client may hold beyond its usual buffers.
+    pub(crate) fn spare_bytes(&self) -> usize {
+        if self.budget.pressure() > MemoryPressure::Normal {
+            return 0;
+        }
+        let unused = (self.budget.max_bytes() / SPARE_MEMORY_DIVISOR).saturating_sub(self.budget.client_buffer_bytes());
+        (unused / SPARE_SHARE_DIVISOR) as usize
+    }
+
+    /// Returns how much may be read ahead of what a client's packets can take effect.
+    pub(crate) fn max_waiting_input_bytes(&self) -> usize {
+        self.spare_bytes().max(MIN_WAITING_INPUT_BYTES)
     }
 
     /// Returns whether the rest of a packet may be read under pressure. Only a few large ones may, because otherwise all would

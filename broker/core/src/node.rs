@@ -20,7 +20,6 @@ use rollcall_cluster::{Cluster, ClusterError, SubscriptionLimits};
 use rollcall_config::{self as config, Config, ListenerSection};
 use rollcall_schema::roster::NodeState;
 use rollcall_telemetry::meters::BrokerMeters;
-use rollcall_util::clock::boottime;
 use rollcall_util::retry::wait_until;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -88,7 +87,7 @@ impl BrokerNode {
         if let Some(dialect) = dialect {
             dialect.configure(listener, &mut session, &mut access_plugins);
         }
-        let quotas = quotas.with_quota(&listener.rate_limits(), boottime());
+        let quotas = quotas.with_quota(&listener.rate_limits());
         let context = ListenerContext {
             cluster: self.cluster.clone(),
             router: self.router.clone(),
@@ -163,7 +162,7 @@ impl BrokerNode {
         self.router.configure_delays(config);
         self.directory.set_default(config.access.default);
         self.cluster.sessions().set_expiry_max(config.session.expiry_max);
-        let quotas = quota::SharedQuotas::default().with_quota(&config.node.rate_limits(), boottime());
+        let quotas = quota::SharedQuotas::default().with_quota(&config.node.rate_limits());
         for (name, settings) in &self.listeners {
             let Some(listener) = config.listeners.get(name) else { continue };
             let handshake = settings.load().handshake.reconfigure(listener, config.session.connect_timeout);

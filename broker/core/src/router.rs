@@ -33,12 +33,12 @@ use std::sync::{Arc, OnceLock, Weak};
 use dashmap::DashMap;
 use parking_lot::Mutex;
 use rollcall_cluster::forward::{LinkMessage, NodeLink, Qos0Connections};
-use rollcall_cluster::{Cluster, InFlightPermit, PublishSource, QueueRoom, SpillAllowance};
+use rollcall_cluster::{Cluster, MessageOrigin, NotAdmitted, SpillAllowance, StorageTarget, WaitCause};
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{PacketId, QoS};
 use rollcall_proto::topic::{TopicName, TopicNameBuf};
-use rollcall_schema::shard::{InboxTarget, Overflow, ShardTargets};
+use rollcall_schema::shard::{InboxTarget, ShardTargets};
 use rollcall_state::receipts::{can_have_receipts, is_receipt};
 use rollcall_telemetry::meters::BrokerMeters;
 use rollcall_telemetry::probe::ArrivalPath;
@@ -53,13 +53,13 @@ pub use delayed::DelayError;
 use destinations::{ClientDestination, PublishDestinations};
 use filter::{FilterResults, MAX_STEPS_PER_TURN, SessionFilters};
 use inbox_query::InboxQuery;
-pub use internal_publish::{InternalPublish, PublishRefusal};
+pub use internal_publish::InternalPublish;
 use live_receipts::LiveReceiptQueue;
 use retained_copies::remove_copied_targets;
 use rollcall_schema::ids::{Epoch, GroupId};
 use route_cache::RouteCache;
 use routed::PendingConfirmation;
-pub use routed::{Backpressure, RoutedPublish};
+pub use routed::RoutedPublish;
 use shared::SharedSubscriptionGroup;
 use topic_routes::TopicRoutes;
 
@@ -177,20 +177,21 @@ impl Router {
     /// `batch` until [`Self::flush`]. `copied` are the inboxes that got it [when it was retained](Self::inboxes_to_copy_to).
     ///
     /// # Errors
-    /// Returns the [`Backpressure`] that the publisher must wait for before retrying.
+    /// If it must wait or be refused.
     pub fn route(
         &self,
         batch: &mut PublishBatch,
         message: &Arc<Message>,
+        origin: MessageOrigin,
         receipt: Option<Qos2Receipt>,
         copied: &[InboxTarget],
-    ) -> Result<RoutedPublish, Backpressure> {
+    ) -> Result<RoutedPublish, NotAdmitted> {
         if !self.cluster.leases().may_route() {
-            return Err(Backpressure::Lease(self.cluster.clone()));
+            return Err(WaitCause::Lease.into());
         }
         if batch.filter_steps > MAX_STEPS_PER_TURN {
             batch.filter_steps = 0;
-            return Err(Backpressure::Yield);
+            return Err(WaitCause::Yield.into());
         }
         self.select_routes(batch, &message.topic);
         let Some(routes) = &batch.routes else { return Ok(RoutedPublish::default()) };
@@ -205,8 +206,7 @@ impl Router {
             let live_subscribers = || self.cluster.replica().routes().live_subscriber_count(message);
             self.request_receipts(message, &mut destinations.inboxes, live_subscribers);
         }
-        self.hold_back_flood(&mut batch.spill_allowance, message, &destinations.inboxes, receipt)?;
-        let confirmations = self.dispatch(message, destinations, receipt, batch.source)?;
+        let confirmations = self.dispatch(message, origin, destinations, receipt, &mut batch.spill_allowance)?;
         if let Some(results) = filter_results {
             batch.filter_steps += results.steps;
             self.count_filter_results(routes, message, results);
@@ -249,20 +249,19 @@ impl Router {
         batch.messages.clear();
     }
 
-    /// Increments the metric for a publish that has to wait.
-    pub fn count_backpressure(&self, backpressure: &Backpressure) {
-        let counter = match backpressure {
-            Backpressure::Lease(_) => &self.meters.held_lease,
-            Backpressure::Link { .. } => &self.meters.held_link,
-            Backpressure::Shard(..) | Backpressure::Spill(..) | Backpressure::InFlight(..) => &self.meters.held_shard,
-            Backpressure::Disk(..) => &self.meters.held_disk,
-            Backpressure::UnknownBacklog(..)
-            | Backpressure::UnknownTenantStorage(..)
-            | Backpressure::TenantFull(_)
-            | Backpressure::QueueFull
-            | Backpressure::Yield => return,
-        };
-        counter.increment(1);
+    /// Counts a publish that has to wait. The future completes when it should be offered again.
+    pub(crate) fn hold_back(&self, cause: WaitCause) -> impl Future<Output = ()> + use<> {
+        match cause {
+            WaitCause::Lease => self.meters.held_lease.increment(1),
+            WaitCause::Link { .. } => self.meters.held_link.increment(1),
+            WaitCause::Shard(_) | WaitCause::Spill(_) | WaitCause::InFlight { .. } => {
+                self.meters.held_shard.increment(1)
+            }
+            WaitCause::Disk(_) => self.meters.held_disk.increment(1),
+            WaitCause::UnknownBacklog { .. } | WaitCause::UnknownTenantStorage(_) | WaitCause::Yield => {}
+        }
+        let cluster = self.cluster.clone();
+        async move { cluster.wait_for(cause).await }
     }
 
     /// Collects the destinations other than local subscribers: other nodes, inboxes, and one member of each shared
@@ -274,7 +273,7 @@ impl Router {
         links: &mut BatchLinks,
         message: &Arc<Message>,
         copied: &[InboxTarget],
-    ) -> Result<PublishDestinations, Backpressure> {
+    ) -> Result<PublishDestinations, WaitCause> {
         // Persistent sessions get only QoS 0 through a link, and not even that if all of them have declined it.
         let is_declined = routes.has_only_internal_sessions
             && filter_results.is_some_and(|results| results.declined_count() == routes.internal_sessions.len());
@@ -322,7 +321,7 @@ impl Router {
         &self,
         group: &SharedSubscriptionGroup,
         message: &Arc<Message>,
-    ) -> Result<Option<ClientDestination>, Backpressure> {
+    ) -> Result<Option<ClientDestination>, WaitCause> {
         self.check_destination(group.choose(message, &self.cluster), message)
     }
 
@@ -331,7 +330,7 @@ impl Router {
         &self,
         destination: Option<ClientDestination>,
         message: &Message,
-    ) -> Result<Option<ClientDestination>, Backpressure> {
+    ) -> Result<Option<ClientDestination>, WaitCause> {
         match &destination {
             Some(ClientDestination::Link(link, _)) if !self.check_link(link, message)? => Ok(None),
             Some(ClientDestination::Link(..) | ClientDestination::Mailbox(..) | ClientDestination::Inbox(..))
@@ -340,8 +339,8 @@ impl Router {
     }
 
     /// Returns whether the link accepts a message. If the link is full, a QoS 0 message to an unresponsive node is
-    /// dropped, and any other message gets backpressure.
-    fn check_link(&self, link: &Arc<NodeLink>, message: &Message) -> Result<bool, Backpressure> {
+    /// dropped, and any other message waits.
+    fn check_link(&self, link: &Arc<NodeLink>, message: &Message) -> Result<bool, WaitCause> {
         let may_be_dropped = message.qos == QoS::AtMostOnce;
         if !link.is_full() {
             return Ok(true);
@@ -350,50 +349,26 @@ impl Router {
             self.count_drop(&message.publisher, DropCause::LinkFull);
             return Ok(false);
         }
-        Err(Backpressure::Link { link: link.clone(), may_be_dropped })
+        Err(WaitCause::Link { link: link.clone(), may_be_dropped })
     }
 
-    /// Holds back a publisher that has added much to a shard which is short of memory, so that the shard keeps serving others.
-    fn hold_back_flood(
-        &self,
-        allowance: &mut SpillAllowance,
-        message: &Message,
-        inboxes: &[ShardTargets],
-        receipt: Option<Qos2Receipt>,
-    ) -> Result<(), Backpressure> {
-        if inboxes.is_empty() {
-            return Ok(());
-        }
-        let shards = inboxes.iter().map(|inbox| inbox.shard()).chain(receipt.map(|receipt| receipt.shard));
-        match self.cluster.shards().spill_to_wait_for(shards, allowance, message.content_len()) {
-            Some(shard) => Err(Backpressure::Spill(self.cluster.clone(), shard)),
-            None => Ok(()),
-        }
-    }
-
-    /// Sends a message to its destinations, and returns the confirmations to wait for.
-    ///
-    /// # Errors
-    /// Returns [`Backpressure`], without sending anything, if a shard's queue or disk is full, or a group's queue.
+    /// Sends a message to all its destinations or to none, and returns the confirmations to wait for.
     fn dispatch(
         &self,
         message: &Arc<Message>,
+        origin: MessageOrigin,
         destinations: PublishDestinations,
         receipt: Option<Qos2Receipt>,
-        source: PublishSource,
-    ) -> Result<Vec<PendingConfirmation>, Backpressure> {
+        spill: &mut SpillAllowance,
+    ) -> Result<Vec<PendingConfirmation>, NotAdmitted> {
         if destinations.is_empty() && receipt.is_none() {
             return Ok(Vec::new());
         }
         let PublishDestinations { links, inboxes, mailboxes } = destinations;
-        let _in_flight = self.admit_to_shards(message, &inboxes, receipt.map(|receipt| receipt.shard))?;
-        if receipt.is_some() {
-            self.reserve_queue_room(message, &inboxes)?;
-        }
-        // A delayed message has counted towards the quota while it waited, and can no longer be refused.
-        if !inboxes.is_empty() && source != PublishSource::DelayQueue {
-            self.reserve_tenant_queues(message, &inboxes)?;
-        }
+        let target =
+            StorageTarget::Inboxes { inboxes: &inboxes, publisher_shard: receipt.map(|receipt| receipt.shard) };
+        let is_stored = !inboxes.is_empty() || receipt.is_some();
+        let _permit = is_stored.then(|| self.cluster.admit(message, origin, target, spill)).transpose()?;
         let mut confirmations = Vec::new();
         for (link, link_message) in links {
             // A message that is not addressed to specific clients is sent when its batch is flushed.
@@ -410,63 +385,17 @@ impl Router {
                 confirmations.push(PendingConfirmation::Shard(response));
             }
             None => confirmations.extend(
-                self.cluster.inboxes().enqueue(message, inboxes, source).into_iter().map(PendingConfirmation::Shard),
+                self.cluster
+                    .inboxes()
+                    .enqueue(message, inboxes, origin.source())
+                    .into_iter()
+                    .map(PendingConfirmation::Shard),
             ),
         }
         for (mailbox, delivery) in mailboxes {
             self.deliver_to_mailbox(&mailbox, delivery);
         }
         Ok(confirmations)
-    }
-
-    /// Checks that the shards can take a message for these inboxes. A QoS 2 message of a persistent session is first stored
-    /// only in the `publisher_shard`. Keep the permit until the commands are submitted.
-    fn admit_to_shards(
-        &self,
-        message: &Message,
-        inboxes: &[ShardTargets],
-        publisher_shard: Option<GroupId>,
-    ) -> Result<Option<InFlightPermit>, Backpressure> {
-        let shards = self.cluster.shards();
-        let targets = inboxes.iter().map(|inbox| inbox.shard());
-        let mut first_shards = publisher_shard.into_iter().chain(targets.clone().filter(|_| publisher_shard.is_none()));
-        if let Some(full) = first_shards.find(|shard| !shards.has_capacity(*shard)) {
-            return Err(Backpressure::Shard(self.cluster.clone(), full));
-        }
-        if inboxes.is_empty() {
-            return Ok(None);
-        }
-        // The handoff cannot be refused later, so its copies must fit too.
-        let all_shards = targets.filter(|shard| Some(*shard) != publisher_shard).chain(publisher_shard);
-        if let Some(low) = all_shards.clone().find(|shard| shards.is_low_on_disk(*shard)) {
-            return Err(Backpressure::Disk(self.cluster.clone(), low));
-        }
-        let admitted = shards.admit_message(all_shards, message.content_len());
-        admitted.map(Some).map_err(|cause| Backpressure::from_storage(&self.cluster, cause))
-    }
-
-    /// Reserves room in the queues that reject publishes, for a message that is acknowledged before it reaches them.
-    fn reserve_queue_room(&self, message: &Message, inboxes: &[ShardTargets]) -> Result<(), Backpressure> {
-        for (shard, target) in inboxes.iter().flat_map(|all| all.targets.iter().map(|target| (all.shard(), target))) {
-            let Some(limits) = target.group_limits.filter(|limits| limits.overflow() == Overflow::Reject) else {
-                continue;
-            };
-            let bytes = (message.topic.len() + message.payload.len()) as u64;
-            let tenant = self.cluster.tenant_of(&message.topic).unwrap_or_default();
-            match self.cluster.shared_queues().reserve_queue_room(&target.client_id, tenant, limits, bytes) {
-                QueueRoom::Available => {}
-                QueueRoom::Full => return Err(Backpressure::QueueFull),
-                QueueRoom::Unknown => {
-                    return Err(Backpressure::UnknownBacklog(
-                        self.cluster.clone(),
-                        shard,
-                        target.client_id.clone(),
-                        tenant.to_owned(),
-                    ));
-                }
-            }
-        }
-        Ok(())
     }
 
     /// Puts a delivery into a local mailbox. If that is closed, a message of a shared subscription goes to another

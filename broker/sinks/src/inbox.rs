@@ -352,15 +352,15 @@ impl SinkBacklog for InboxBacklog {
         journal: &SinkJournal,
     ) -> Result<(), OperationError> {
         let (name, stored) = self.to_stored_item(queued, None);
-        journal.store_dead_letter(name, stored).await?;
+        journal.store_dead_letter(name, stored, journal.tenant_of(&queued.item.record).as_deref()).await?;
         self.progress.finished_positions.extend(queued.item.record.position);
         Ok(())
     }
 
-    fn may_skip_failed_items(&self) -> bool {
+    fn may_skip_failed_item(&self, is_of_tenant: bool) -> bool {
         // Replays and a bridge's packet ids rely on positions without gaps.
         let sink = &self.format.sink;
-        sink.has_rule() && sink.keep == 0 && !sink.kind().properties().needs_consecutive_positions
+        (sink.has_rule() || is_of_tenant) && sink.keep == 0 && !sink.kind().properties().needs_consecutive_positions
     }
 
     async fn save(

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -12,10 +13,12 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use rollcall_access::registry::{entries_with_prefix, parse_value};
 use rollcall_cluster::{Cluster, OperationError};
+use rollcall_proto::tenant::QueueUse;
+use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::Seq;
 use rollcall_schema::roster::{LifecycleEvent, SetRegistryEntry};
 use rollcall_state::roster::Roster;
-use rollcall_util::clock::wall_ms;
+use rollcall_util::clock::{boottime, wall_ms};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -36,7 +39,11 @@ pub const DEPTHS_SECTION: &str = "sink-depths";
 pub const DELETIONS_SECTION: &str = "sink-deletions";
 
 /// The limit on the total size of one sink's dead letters, because every node keeps them in memory.
-const MAX_DEAD_LETTER_BYTES: usize = 32 << 20;
+const MAX_DEAD_LETTER_BYTES: u64 = 32 << 20;
+/// That size is also at most this fraction (1/N) of the state budget.
+const STATE_BUDGET_DIVISOR: u64 = 8;
+/// How often the dead letters are counted again while one finds no room.
+const RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The next Kafka offset to read for each `TOPIC/PARTITION`.
 pub type PartitionOffsets = BTreeMap<String, i64>;
@@ -160,6 +167,9 @@ pub struct StoredItem {
     /// Whether it was a dead letter before.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_retried: bool,
+    /// The tenant whose share of the dead letters it counts towards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
     #[serde(flatten)]
     pub content: StoredContent,
 }
@@ -198,7 +208,7 @@ impl StoredItem {
         let first_tried = *first_attempt_at_ms;
         let due = *due_at_ms;
         let outcome = last_error.clone();
-        StoredItem { attempts, first_tried, due, outcome, given_up_at: None, is_retried: false, content }
+        StoredItem { attempts, first_tried, due, outcome, given_up_at: None, is_retried: false, tenant: None, content }
     }
 
     /// Converts this back into a queue entry for `item`.
@@ -236,6 +246,37 @@ pub struct UndeliveredCounts {
     pub last_error: Option<String>,
     /// The total size of the dead letters.
     dead_letter_bytes: usize,
+    dead_letters_by_tenant: BTreeMap<String, QueueUse>,
+}
+
+impl UndeliveredCounts {
+    fn add_dead_letter(&mut self, tenant: Option<&str>, bytes: usize) {
+        self.dead_letters += 1;
+        self.dead_letter_bytes += bytes;
+        if let Some(tenant) = tenant {
+            self.dead_letters_by_tenant.entry(tenant.to_owned()).or_default().add(bytes as u64);
+        }
+    }
+
+    /// Returns what keeps a further dead letter out, if anything does. It may exceed the size limit once.
+    fn check_room(&self, tenant: Option<&str>, limits: QueueUse) -> Result<(), NoDeadLetterRoom> {
+        let total = QueueUse { messages: self.dead_letters as u64, bytes: self.dead_letter_bytes as u64 };
+        let held = tenant.and_then(|tenant| self.dead_letters_by_tenant.get(tenant));
+        // The next one is taken to be like the others, so that the tenant stops before it has filled the last room.
+        if held.is_some_and(|held| !held.is_within_share(held.bytes / held.messages, total, limits)) {
+            return Err(NoDeadLetterRoom::TenantShare);
+        }
+        let has_room = total.messages < limits.messages && total.bytes < limits.bytes;
+        has_room.then_some(()).ok_or(NoDeadLetterRoom::Full)
+    }
+}
+
+/// Why an item cannot become a dead letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoDeadLetterRoom {
+    Full,
+    /// The rest of the room is left to other tenants.
+    TenantShare,
 }
 
 /// Counts a sink's waiting items and dead letters.
@@ -247,17 +288,17 @@ pub fn count_undelivered(roster: &Roster, sink: &str) -> UndeliveredCounts {
         first_tried: u64,
         #[serde(borrow)]
         outcome: Cow<'a, str>,
+        tenant: Option<&'a str>,
     }
     let prefix = stored_item_key(sink, "");
     let mut count = UndeliveredCounts::default();
     let mut newest = None;
     for (_, value) in entries_with_prefix(roster, UNDELIVERED_SECTION, &prefix, None) {
-        let Ok(StoredItemHeader { given_up_at, first_tried, outcome }) = serde_json::from_slice(value) else {
+        let Ok(StoredItemHeader { given_up_at, first_tried, outcome, tenant }) = serde_json::from_slice(value) else {
             continue;
         };
         if given_up_at.is_some() {
-            count.dead_letters += 1;
-            count.dead_letter_bytes += value.len();
+            count.add_dead_letter(tenant, value.len());
         } else {
             count.waiting += 1;
             // A `first_tried` of 0 means that the item has not been sent yet.
@@ -301,8 +342,8 @@ pub struct SinkJournal {
     /// The position as last read or written. If the registry has another value, another node has taken over.
     stored_position: Option<Bytes>,
     pub position: SinkPosition,
-    /// The last count of the stored items, plus the dead letters since. Counting reads all of them.
-    counted: Mutex<Option<UndeliveredCounts>>,
+    /// The last count of the stored items, plus the dead letters since. Counting reads all of them, so its time is kept.
+    counted: Mutex<Option<(UndeliveredCounts, BootTime)>>,
 }
 
 impl SinkJournal {
@@ -353,11 +394,16 @@ impl SinkJournal {
     ///
     /// # Errors
     /// Fails if the cluster does not accept the write.
-    pub async fn store_dead_letter(&self, name: String, item: StoredItem) -> Result<(), OperationError> {
-        let value = serde_json::to_vec(&StoredItem { given_up_at: Some(wall_ms()), ..item }).ok();
-        if let Some(counted) = &mut *self.counted.lock() {
-            counted.dead_letters += 1;
-            counted.dead_letter_bytes += value.as_ref().map_or(0, Vec::len);
+    pub async fn store_dead_letter(
+        &self,
+        name: String,
+        item: StoredItem,
+        tenant: Option<&str>,
+    ) -> Result<(), OperationError> {
+        let letter = StoredItem { given_up_at: Some(wall_ms()), tenant: tenant.map(str::to_owned), ..item };
+        let value = serde_json::to_vec(&letter).ok();
+        if let Some((counted, _)) = &mut *self.counted.lock() {
+            counted.add_dead_letter(tenant, value.as_ref().map_or(0, Vec::len));
         }
         self.write_item(&name, value).await.map(drop)
     }
@@ -383,18 +429,33 @@ impl SinkJournal {
         async move { cluster.registry().set_entry(register).await }
     }
 
-    /// Returns whether the sink's dead letters are below both `max_dead_letters` and the size limit.
-    pub fn has_room_for_dead_letter(&self, max_dead_letters: usize) -> bool {
-        let has_room = |count: &UndeliveredCounts| {
-            count.dead_letters < max_dead_letters && count.dead_letter_bytes < MAX_DEAD_LETTER_BYTES
-        };
+    /// Returns the tenant whose message or event a record is.
+    pub fn tenant_of(&self, record: &SinkRecord) -> Option<String> {
+        let name = record.event.as_ref().map_or(&**record.original.topic, |recorded| &recorded.event.client_id);
+        self.cluster.tenant_of(name).map(str::to_owned)
+    }
+
+    /// Checks that the sink's dead letters are below `max_dead_letters` and the size limit, and within the tenant's share.
+    ///
+    /// # Errors
+    /// If they are not.
+    pub fn check_dead_letter_room(
+        &self,
+        tenant: Option<&str>,
+        max_dead_letters: usize,
+    ) -> Result<(), NoDeadLetterRoom> {
+        let max_bytes = MAX_DEAD_LETTER_BYTES.min(self.cluster.state_use().budget_bytes / STATE_BUDGET_DIVISOR);
+        let limits = QueueUse { messages: max_dead_letters as u64, bytes: max_bytes };
         let mut counted = self.counted.lock();
-        if counted.as_ref().is_some_and(has_room) {
-            return true;
+        if let Some((counts, counted_at)) = &*counted {
+            let room = counts.check_room(tenant, limits);
+            if room.is_ok() || boottime() < *counted_at + RECOUNT_INTERVAL {
+                return room;
+            }
         }
         // An operator may have discarded some.
         let roster: Roster = self.cluster.roster().clone();
-        has_room(counted.insert(count_undelivered(&roster, &self.sink)))
+        counted.insert((count_undelivered(&roster, &self.sink), boottime())).0.check_room(tenant, limits)
     }
 
     /// Returns the command that stores the position even if a worker has just stored its own. That worker then restarts.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use rollcall_cluster::Cluster;
+use rollcall_cluster::{Cluster, ReachedLimit};
 use rollcall_core::router::internal_session::SessionFence;
-use rollcall_core::router::{InternalPublish, PublishRefusal, Router};
+use rollcall_core::router::{InternalPublish, Router};
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::delay::DELAYED_PREFIX;
 use rollcall_proto::message::Message;
@@ -31,7 +31,7 @@ pub struct LocalPublisher {
     fence: OnceLock<SessionFence>,
     /// The result for each published record, by id, until the worker has learned it. The worker splits a batch with a
     /// refused record, and the parts must not be published again.
-    published: Mutex<BTreeMap<String, Option<PublishRefusal>>>,
+    published: Mutex<BTreeMap<String, Option<ReachedLimit>>>,
 }
 
 /// Returns whether a topic template begins with `$tenant/`, apart from a delay.
@@ -65,7 +65,7 @@ impl LocalPublisher {
         &self,
         records: &[Arc<SinkRecord>],
         to_message: impl Fn(&SinkRecord) -> Result<Message, SendOutcome>,
-        on_full_queue: fn(PublishRefusal) -> SendOutcome,
+        on_full_queue: fn(ReachedLimit) -> SendOutcome,
     ) -> Result<(), SendOutcome> {
         let mut new = Vec::with_capacity(records.len());
         for record in records.iter().filter(|record| !self.published.lock().contains_key(&record.id)) {
@@ -78,10 +78,8 @@ impl LocalPublisher {
         let mut published = self.published.lock();
         let outcome = match records.iter().find_map(|record| *published.get(&record.id)?) {
             None => Ok(()),
-            Some(refusal @ PublishRefusal::QueueFull) => Err(on_full_queue(refusal)),
-            Some(
-                refusal @ (PublishRefusal::RetainedFull | PublishRefusal::DelayedFull | PublishRefusal::TenantQuota(_)),
-            ) => Err(SendOutcome::rejected(refusal)),
+            Some(refusal @ ReachedLimit::GroupQueue) => Err(on_full_queue(refusal)),
+            Some(refusal) => Err(SendOutcome::rejected(refusal)),
         };
         let will_be_split = matches!(outcome, Err(SendOutcome::Rejected(_))) && !is_single_input(records);
         if !will_be_split {

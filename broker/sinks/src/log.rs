@@ -154,7 +154,8 @@ impl SinkBacklog for EventLogBacklog {
         journal: &SinkJournal,
     ) -> Result<(), OperationError> {
         let (name, stored) = to_stored_item(queued);
-        journal.store_dead_letter(name, stored).await
+        let tenant = self.cluster.tenant_of(&queued.item.event.client_id);
+        journal.store_dead_letter(name, stored, tenant).await
     }
 
     async fn save(

@@ -20,7 +20,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::destination::{Destination, SendAttempt};
 use super::entry::SINKS_SECTION;
-use super::journal::SinkJournal;
+use super::journal::{NoDeadLetterRoom, SinkJournal};
 use super::outcome::{RECONNECT_BACKOFF, SendOutcome, SharedIngressStatus};
 use super::permission::WebhookValidator;
 use super::queue::{BacklogItem, DeliveryQueue, QueuedItem};
@@ -70,7 +70,7 @@ pub trait SinkBacklog {
 
     /// Returns whether later items may pass one for which the dead letters have no room. If that has a position, the
     /// backlog must then offer it again to the next worker.
-    fn may_skip_failed_items(&self) -> bool {
+    fn may_skip_failed_item(&self, _is_of_tenant: bool) -> bool {
         false
     }
 
@@ -341,7 +341,7 @@ impl<B: SinkBacklog> SinkWorker<B> {
             self.record_failure(reason);
         }
         for seq in exhausted {
-            self.dead_letter(seq).await?;
+            self.dead_letter(seq, is_sink_working).await?;
         }
         Ok(())
     }
@@ -358,16 +358,26 @@ impl<B: SinkBacklog> SinkWorker<B> {
     }
 
     /// Stores an item as a dead letter and removes it from the queue. If the dead letters are full, it is skipped or
-    /// retried later instead.
-    async fn dead_letter(&mut self, seq: Seq) -> Result<(), OperationError> {
+    /// retried later instead. `is_at_fault` is set if the sink works, and has refused this very item.
+    async fn dead_letter(&mut self, seq: Seq, is_at_fault: bool) -> Result<(), OperationError> {
         let WorkerParts { backlog, queue, journal, max_dead_letters, .. } = &mut self.parts;
         let Some(queued) = queue.get(seq) else { return Ok(()) };
-        if self.has_skipped_items || !journal.has_room_for_dead_letter(*max_dead_letters) {
-            if backlog.may_skip_failed_items() {
-                let is_lost = !queued.is_stored() && backlog.to_record(queued.item.clone()).position.is_none();
+        let record = backlog.to_record(queued.item.clone());
+        let tenant = journal.tenant_of(&record);
+        let room = match &tenant {
+            None if self.has_skipped_items => Err(NoDeadLetterRoom::Full),
+            _ => journal.check_dead_letter_room(tenant.as_deref(), *max_dead_letters),
+        };
+        if let Err(no_room) = room {
+            if backlog.may_skip_failed_item(tenant.is_some()) {
+                let is_lost = !queued.is_stored() && record.position.is_none();
                 journal.position.missed += u64::from(is_lost);
                 queue.remove(&[seq]);
                 self.has_skipped_items = true;
+            } else if no_room == NoDeadLetterRoom::TenantShare && is_at_fault {
+                // It cannot be set aside, and retrying it for ever would stop the sink for all other tenants.
+                journal.position.missed += 1;
+                backlog.mark_delivered(&queue.remove(&[seq]), journal).await?;
             } else {
                 queue.postpone(seq, wall_ms());
             }

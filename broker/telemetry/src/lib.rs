@@ -7,12 +7,14 @@
 //! - `activity` keeps a history of samples, for the charts in the web UI.
 //! - `sketch` finds the busiest clients and topics in bounded memory.
 //! - `log_format` formats log lines, and escapes client-supplied text in them.
+//! - `log_limit` limits the lines that clients can cause.
 //! - `log_output` writes them to standard error without blocking.
 //! - `log_tail` keeps the latest log lines in memory, for the admin API.
 
 pub mod activity;
 pub mod exposition;
 mod log_format;
+mod log_limit;
 pub mod log_output;
 pub mod log_tail;
 pub mod meters;
@@ -70,8 +72,9 @@ pub fn init_logging(format: Option<LogFormat>) {
         LogFormat::Human => log_format::human_layer(|| QueuedStderr, is_terminal).boxed(),
         LogFormat::Json => log_format::json_layer(|| JsonLineWriter(QueuedStderr)).boxed(),
     };
+    let outputs = tracing_subscriber::registry().with(logs).with(log_tail::layer());
     // This only fails if a subscriber is already installed, which then receives the logs.
-    let _ = tracing_subscriber::registry().with(logs).with(log_tail::layer()).with(filter).try_init();
+    let _ = outputs.with(log_limit::ClientLineLimiter::default()).with(filter).try_init();
 }
 
 /// Installs the global Prometheus recorder. Later calls return the same handle.

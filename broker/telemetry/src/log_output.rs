@@ -21,7 +21,7 @@ struct QueuedLines {
 
 static QUEUE: Mutex<QueuedLines> = Mutex::new(QueuedLines { bytes: Vec::new(), is_writing: false, dropped_count: 0 });
 static QUEUE_CHANGED: Condvar = Condvar::new();
-static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
+pub(crate) static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
 
 /// A writer to standard error that never blocks. Each write must consist of whole lines.
 pub struct QueuedStderr;

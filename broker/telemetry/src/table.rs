@@ -119,7 +119,8 @@ table! {
     SET_ASIDE_DELETED: "rollcall_set_aside_deleted_total", Counter, "times", [],
         "Folders in `set-aside/` that were deleted because the disk was almost full.";
     LOG_LINES_DROPPED: "rollcall_log_lines_dropped_total", Counter, "lines", [],
-        "Log lines that could not be written to standard error, or were dropped while 1 MiB of them waited for its reader.";
+        "Log lines that could not be written to standard error, were dropped while 1 MiB of them waited for its reader, \
+        or were about clients and came too often.";
     MEMORY_LIMIT: "rollcall_memory_limit_bytes", Gauge, "bytes", [], "`node.max_memory`, as set or detected.";
     MEMORY_USED: "rollcall_memory_used_bytes", Gauge, "bytes", [MEMORY_PURPOSE_LABEL],
         "Memory that counts against the limit. The sum is measured, and its division is estimated.";
@@ -127,6 +128,10 @@ table! {
         "0: normal. 1: caches shrink. 2: the largest users are held back. 3: connections are refused.";
     MEMORY_DISCONNECTS: "rollcall_memory_disconnects_total", Counter, "connections", [],
         "Connections that were closed to free their buffers.";
+    STATE_USED: "rollcall_state_used_bytes", Gauge, "bytes", [],
+        "What sessions, subscriptions, wills, retained topics and the registry are charged.";
+    STATE_BUDGET: "rollcall_state_budget_bytes", Gauge, "bytes", [],
+        "What the memory and the disk of the smallest node allow for them.";
     DISK_FREE: "rollcall_disk_free_bytes", Gauge, "bytes", [], "Free space on the data disk.";
     DISK_RESERVE: "rollcall_disk_reserve_bytes", Gauge, "bytes", [],
         "Space that must stay free: `disk.reserve`, or a quarter of a small disk. Below it, the node stores \

@@ -137,6 +137,7 @@ mod slow_devices;
 mod small_machines;
 mod snapshot_install;
 mod startup_errors;
+mod state_budget;
 mod suback;
 mod subscription_list;
 mod tenants;

@@ -2,6 +2,7 @@
 
 mod management;
 mod quotas;
+mod turns;
 
 use reqwest::StatusCode;
 use rollcall_access::Account;

@@ -1,7 +1,6 @@
 //! The error of commands and reads that go through the roster or a shard.
 
-use rollcall_schema::roster::TenantQuota;
-use rollcall_state::tenants::quota_name;
+use crate::admission::ReachedLimit;
 
 /// Why the cluster has not carried out a request, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -29,20 +28,6 @@ pub enum ClusterError {
     /// The change is committed, but the barrier has not passed it in time.
     #[error("the change was made, but not every node has confirmed in time that it knows it")]
     BarrierTimeout,
-    #[error(
-        "the disk of a node that would have to store it is almost full: make room, or delete what is not needed (disk.reserve)"
-    )]
-    DiskFull,
-    #[error(
-        "there are as many retained messages as there may be: remove some, or raise retained.max_messages or retained.max_bytes"
-    )]
-    TooManyRetained,
-    #[error(
-        "there are as many delayed messages as there may be: cancel some, or raise delayed.max_messages or delayed.max_bytes"
-    )]
-    TooManyDelayed,
-    #[error("the queue of a shared group on this topic is full: try again when its members have caught up")]
-    QueueFull,
-    #[error("the tenant has reached its quota {}", quota_name(*.0))]
-    TenantQuota(TenantQuota),
+    #[error(transparent)]
+    Refused(#[from] ReachedLimit),
 }

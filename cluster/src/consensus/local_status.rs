@@ -12,6 +12,7 @@ use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
 
 use crate::NodeFailure;
+use crate::admission::state_budget::StateBudget;
 use crate::consensus::groups::RaftGroups;
 use crate::consensus::lease::NodeLeases;
 use crate::node::config::ClusterNodeConfig;
@@ -34,6 +35,7 @@ pub(crate) struct LocalStatus {
     pub downtime_clock: Arc<DowntimeClock>,
     pub disk_space: Arc<DiskSpaceMonitor>,
     pub admission: Arc<ReplicaAdmission>,
+    pub state_budget: Arc<StateBudget>,
     pub disk_health: watch::Sender<DiskHealth>,
     /// Set once the node has been asked to stop.
     pub is_stopping: AtomicBool,
@@ -96,6 +98,7 @@ impl LocalStatus {
             is_stopping: self.is_stopping.load(Ordering::Acquire),
             low_disk_space: is_low,
             disk: Some(self.admission.local_disk_report()),
+            state: Some(self.state_budget.local_report()),
             moved_callers: self.callers.moved(),
             lacks_peers: self.config.lacks_peers(),
             links: Some(self.groups.links().own_report()),

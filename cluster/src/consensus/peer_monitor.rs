@@ -301,6 +301,9 @@ impl PeerMonitor {
             }
             self.disk_space.set_low(node, reply.low_disk_space);
             self.admission.set_peer_disk(node, reply.disk.unwrap_or_default());
+            if let Some(report) = reply.state {
+                self.local_status.state_budget.record_report(node, report);
+            }
         }
     }
 }

@@ -10,6 +10,7 @@ use prost::Message as _;
 use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::NodeEpoch;
 use rollcall_schema::roster::{RosterBatch, RosterCommand, roster_command, roster_outcome};
+use rollcall_state::cost::subscription_work_bytes;
 use rollcall_util::clock::boottime;
 use rollcall_util::watch::WatchExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -221,13 +222,30 @@ impl RosterQueue {
     /// Removes the next commands in order, within the limits of a batch.
     fn take_proposals(&mut self) -> Vec<RosterProposal> {
         let mut proposals = Vec::from_iter(self.first_proposal.take());
-        let mut bytes: usize = proposals.iter().map(|proposal| proposal.command.encoded_len()).sum();
+        let mut bytes: usize = proposals.iter().map(|proposal| self.size_of(&proposal.command)).sum();
         while proposals.len() < self.config.max_batch_commands && bytes < MAX_BATCH_BYTES {
             let Ok(next) = self.queue.try_recv() else { break };
-            bytes += next.command.encoded_len();
+            bytes += self.size_of(&next.command);
             proposals.push(next);
         }
         proposals
+    }
+
+    /// Returns how much a command counts towards the size of a batch. For subscriptions, that is what applying them takes.
+    fn size_of(&self, command: &RosterCommand) -> usize {
+        let work_bytes = |client_id, filters: &mut dyn Iterator<Item = &String>| {
+            let name_bytes = self.replica.roster().sessions().name_bytes_of(client_id);
+            filters.map(|filter| subscription_work_bytes(name_bytes, filter) as usize).sum()
+        };
+        match &command.kind {
+            Some(roster_command::Kind::Subscribe(subscribe)) => {
+                work_bytes(subscribe.client_id(), &mut subscribe.subscriptions.iter().map(|each| &each.filter))
+            }
+            Some(roster_command::Kind::Unsubscribe(unsubscribe)) => {
+                work_bytes(unsubscribe.client_id(), &mut unsubscribe.filters.iter())
+            }
+            Some(_) | None => command.encoded_len(),
+        }
     }
 
     /// Returns the log time at which a batch confirms that this node's connections were open. While the roster may

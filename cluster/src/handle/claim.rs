@@ -12,21 +12,23 @@ use std::time::Duration;
 use rollcall_proto::client_id::ClientId;
 use rollcall_schema::ids::{Epoch, LogIndex, LogTime, NodeId};
 use rollcall_schema::node::TakeOverRequest;
-use rollcall_schema::roster::{
-    Claim, ClaimGranted, Reason, Release, RosterCommand, SessionWill, roster_command, roster_outcome,
-};
+use rollcall_schema::roster::{Claim, ClaimGranted, Reason, Release, RosterCommand, roster_command, roster_outcome};
+use rollcall_state::cost;
 use rollcall_state::roster::{ReplacedConnection, RosterSession};
+use rollcall_state::tenants::TenantQuotas;
 use rollcall_util::clock::boottime;
 use rollcall_util::future::join_optional;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::commands::unexpected_outcome;
 use super::{ConnectAttempt, InboxGrant, Sessions};
+use crate::admission::ReachedLimit;
+use crate::admission::state_budget::{StateGrowth, StateReservation, TenantShare};
 use crate::consensus::error::ClusterError;
 use crate::consensus::peer_monitor::silence_until_lease_expiry;
 use crate::replica::pending::{ClaimGuard, RosterResponse, release_before_connack};
 use crate::shard::InboxReader;
-use crate::tenants::memory_share_bytes;
+use crate::tenants::session_memory_share;
 
 /// The attempt from which a claim that keeps losing the race against other connections takes the session without
 /// closing its owner first.
@@ -47,10 +49,12 @@ const PARTITION_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How much longer than a route lease's expiry (3 s by default) a takeover waits for a silent node. After a partition of
 /// 1.7 s or more, Linux retransmits the request only 3.3 s after it was sent.
 const RETRANSMISSION_MARGIN: Duration = Duration::from_millis(500);
-/// The maximum total size of the wills that are being published. Above it, new connections with a will are rejected.
-const MAX_PENDING_WILL_BYTES: u64 = 256 << 20;
-/// The largest will that is accepted while any node is low on disk space.
-const MAX_WILL_BYTES_ON_LOW_DISK: usize = 4 << 10;
+/// A will up to this size is accepted on a disk that is almost full, and whenever a client returns to its session.
+const MAX_SMALL_WILL_BYTES: u64 = 4 << 10;
+/// A client counts as returning if its session grows by at most its will and this much, as with a new token.
+const MAX_RETURN_GROWTH_BYTES: u64 = 128;
+/// A session that ends with its connection may use the last of the state budget, up to this cost.
+const MAX_CONNECTION_SESSION_BYTES: u64 = 16 << 10;
 
 /// The result of [`Sessions::claim`].
 pub enum ClaimOutcome {
@@ -113,9 +117,7 @@ impl Sessions {
         mut claim: Claim,
         attempt: Option<&ConnectAttempt>,
     ) -> Result<ClaimOutcome, ClusterError> {
-        if claim.will.as_ref().is_some_and(|will| self.exceeds_will_budget(claim.client_id(), will)) {
-            return Err(ClusterError::DiskFull);
-        }
+        let _reservation = self.reserve_session(&claim)?;
         let mut last_replaced = Epoch(0);
         let mut takeovers = 0;
         let mut order_checks = 0;
@@ -172,7 +174,7 @@ impl Sessions {
                     return Ok(ClaimOutcome::Refused(Reason::try_from(reason).unwrap_or(Reason::ServerInternalError)));
                 }
                 roster_outcome::Kind::TenantQuotaReached(reached) => {
-                    return Err(ClusterError::TenantQuota(reached.quota()));
+                    return Err(ClusterError::Refused(ReachedLimit::Tenant(reached.quota())));
                 }
                 roster_outcome::Kind::Stale(_) => return Err(ClusterError::NodeNotUp),
                 other => return Err(unexpected_outcome(&other)),
@@ -228,16 +230,35 @@ impl Sessions {
         became_free && !attempt.is_expired()
     }
 
-    /// Returns whether there may be no space to store this will. It is checked at connect time, because a will cannot
-    /// be rejected when it is published.
-    fn exceeds_will_budget(&self, client_id: &ClientId, will: &SessionWill) -> bool {
+    /// Reserves what a claim adds to the state. That includes its will, which cannot be refused when it is published.
+    fn reserve_session(&self, claim: &Claim) -> Result<StateReservation<'_>, ReachedLimit> {
+        let will_bytes = claim.will.as_ref().map_or(0, |will| will.message.len() as u64);
+        if will_bytes > MAX_SMALL_WILL_BYTES && self.disk_space.is_low_anywhere() {
+            return Err(ReachedLimit::Disk);
+        }
+        let client_id = claim.client_id();
+        let replaced_bytes = self.replica.roster().sessions().get(client_id).map(|old| old.cost_bytes(client_id));
+        let mut bytes = cost::claim_bytes(claim).saturating_sub(replaced_bytes.unwrap_or(0));
+        if will_bytes > MAX_SMALL_WILL_BYTES {
+            // The will that it replaces stays in the roster for a while, if the takeover publishes it.
+            bytes = bytes.max(will_bytes);
+        }
+        if replaced_bytes.is_some() && bytes <= will_bytes.min(MAX_SMALL_WILL_BYTES) + MAX_RETURN_GROWTH_BYTES {
+            return self.state_budget.reserve(StateGrowth::Connection, bytes, None);
+        }
+        let share = self.replica.tenant_of(client_id).map(|tenant| self.session_share_of(tenant));
+        let is_small = claim.session_expiry_secs == 0 && bytes <= MAX_CONNECTION_SESSION_BYTES;
+        self.state_budget.reserve(if is_small { StateGrowth::Connection } else { StateGrowth::Session }, bytes, share)
+    }
+
+    fn session_share_of<'a>(&self, tenant: &'a str) -> TenantShare<'a> {
+        let budget_bytes = self.state_budget.current_use().budget_bytes;
         let roster = self.replica.roster();
-        // A device that is connected may return, because its will replaces the one that it has.
-        let is_new = || roster.sessions().get(client_id).is_none_or(|session| session.will.is_none());
-        let has_used_share = |tenant| roster.sessions().of_tenant(tenant).will_bytes > memory_share_bytes(&self.config);
-        roster.wills().due_bytes() > MAX_PENDING_WILL_BYTES
-            || (self.replica.tenant_of(client_id).is_some_and(has_used_share) && is_new())
-            || will.message.len() > MAX_WILL_BYTES_ON_LOW_DISK && self.disk_space.is_low_anywhere()
+        let max_bytes = session_memory_share(TenantQuotas::of(roster.registry(), tenant), budget_bytes);
+        let used = roster.sessions().of_tenant(tenant);
+        let will_bytes = used.will_bytes + roster.wills().bytes_of_tenant(tenant);
+        let used_bytes = cost::session_bytes(used.sessions, used.name_bytes, will_bytes);
+        TenantShare { tenant, free_bytes: max_bytes.saturating_sub(used_bytes) }
     }
 
     /// Closes the connections that the claim replaces, and adds their releases to the claim.

@@ -8,11 +8,13 @@ use rollcall_schema::roster::{
     ConnectionLimits, ErasePresence, ExpectedValue, RegistryTransaction, SetRegistryEntry, roster_command,
     roster_outcome,
 };
+use rollcall_state::cost::registry_growth_bytes;
 use rollcall_util::watch::WatchExt as _;
 use tokio::time::timeout;
 
 use super::OperationError;
 use super::commands::{RosterCommands, unexpected_outcome};
+use crate::admission::state_budget::{StateBudget, StateGrowth, StateReservation};
 use crate::consensus::changes::ChangeStatus;
 use crate::consensus::error::ClusterError;
 use crate::consensus::groups::RaftGroups;
@@ -21,6 +23,9 @@ use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;
 
+/// An entry that exists may always grow by this much, so that sinks can store their progress and their errors.
+const MAX_FREE_GROWTH_BYTES: u64 = 4 << 10;
+
 /// Makes operators' changes, and tracks those whose outcome is open.
 pub struct Registry {
     pub(crate) config: Arc<ClusterNodeConfig>,
@@ -28,6 +33,7 @@ pub struct Registry {
     pub(crate) groups: Arc<RaftGroups>,
     pub(crate) peers: PeerConnections,
     pub(crate) leader_access: Arc<LeaderAccess>,
+    pub(crate) state_budget: Arc<StateBudget>,
     pub(crate) commands: RosterCommands,
 }
 
@@ -48,6 +54,7 @@ impl Registry {
     /// [`OperationError::Rejected`] if the entry does not have the expected value.
     /// [`OperationError::Unavailable`] if the cluster did not confirm it.
     pub async fn set_entry(&self, command: SetRegistryEntry) -> Result<bool, OperationError> {
+        let _reservation = self.reserve_entries(std::slice::from_ref(&command))?;
         let response = self.commands.proposals.propose_tracked(roster_command::Kind::SetRegistryEntry(command)).await?;
         match &response.outcome {
             roster_outcome::Kind::RegistryUpdated(registered) => {
@@ -64,6 +71,7 @@ impl Registry {
     /// # Errors
     /// As [`Self::set_entry`].
     pub async fn commit(&self, transaction: RegistryTransaction) -> Result<(), OperationError> {
+        let _reservation = self.reserve_entries(&transaction.entries)?;
         let command = roster_command::Kind::RegistryTransaction(transaction);
         let response = self.commands.proposals.propose_tracked(command).await?;
         match response.outcome {
@@ -73,6 +81,18 @@ impl Registry {
             roster_outcome::Kind::Conflict(conflict) => Err(OperationError::Rejected(conflict.reason)),
             other => Err(unexpected_outcome(&other).into()),
         }
+    }
+
+    fn reserve_entries(&self, commands: &[SetRegistryEntry]) -> Result<StateReservation<'_>, ClusterError> {
+        let roster = self.replica.roster();
+        let charged_bytes = |command: &SetRegistryEntry| {
+            let before = roster.registry().get(&command.section, &command.name);
+            let bytes = registry_growth_bytes(command, before.map(|value| &value[..]));
+            if before.is_some() && bytes <= MAX_FREE_GROWTH_BYTES { 0 } else { bytes }
+        };
+        let bytes = commands.iter().map(charged_bytes).sum();
+        drop(roster);
+        Ok(self.state_budget.reserve(StateGrowth::RegistryEntry, bytes, None)?)
     }
 
     /// Waits until every node that may accept clients has applied what this node has.

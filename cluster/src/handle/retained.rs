@@ -1,6 +1,7 @@
 //! Stores and reads retained messages.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,16 +19,14 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::inboxes::remaining_lifetime_ms;
+use crate::admission::{ReachedLimit, StoragePermit};
 use crate::consensus::error::ClusterError;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::payload_pool::PayloadPool;
 use crate::replica::RosterReplica;
 use crate::replica::retained_watermarks::RetainedWatermarks;
 use crate::replica::shard::children::ANY_APPLIED_INDEX;
-use crate::shard::tenant_storage::RetainedRoom;
-use crate::shard::{
-    InFlightPermit, ReadLimit, RetainFuture, RetainedMessagePage, RetainedReadPoint, ShardRouter, StorageBackpressure,
-};
+use crate::shard::{ReadLimit, RetainFuture, RetainedMessagePage, RetainedReadPoint, ShardReplica, ShardRouter};
 
 /// How long a failed read of retained messages waits before it returns, so that callers can retry in a loop.
 const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -71,21 +70,22 @@ impl RetainedStore {
     /// Deliver the message to subscribers only after the response, and keep the response's ordering permit until they
     /// all have it.
     ///
-    /// `room` comes from [`crate::TenantStorage::reserve_retained`].
-    pub fn retain(&self, message: &Message, connection: u64, room: RetainedRoom) -> RetainFuture {
-        self.retain_with_copies(message, connection, room, Vec::new())
-    }
-
-    /// Like [`Self::retain`], but the shard may also add the message to these inboxes of sessions. The response
+    /// The shard may also add the message to the inboxes of sessions in `targets`. The response
     /// [says whether it has](crate::ShardResponse::has_copies).
-    pub fn retain_with_copies(
+    pub fn retain(
         &self,
         message: &Message,
         connection: u64,
-        room: RetainedRoom,
+        permit: StoragePermit,
         targets: Vec<InboxTarget>,
     ) -> RetainFuture {
+        let room = permit.retained;
         let shard = self.replica.shard_of(&message.topic);
+        // A further topic is kept out of the log if the local replica shows that it would replace none.
+        let lacks_topic = |replica: Arc<ShardReplica>| !replica.shard().has_retained(&message.topic);
+        if room.topic_limit == Some(ReachedLimit::State) && self.shards.replica(shard).is_some_and(lacks_topic) {
+            return Box::pin(ready(Err(ReachedLimit::State.into())));
+        }
         let retain = SetRetained {
             message: to_body(message),
             expires_in_ms: remaining_lifetime_ms(message),
@@ -94,27 +94,11 @@ impl RetainedStore {
             copies: (!targets.is_empty()).then(|| RetainedCopies { targets, queued_at_ms: wall_ms() }),
         };
         let response = self.shards.retain(shard, retain, connection);
-        let Some(quota) = room.reached_quota() else { return response };
+        let Some(limit) = room.topic_limit.or(room.byte_limit) else { return response };
         Box::pin(async move {
-            let is_full = |error| error == ClusterError::TooManyRetained;
-            response.await.map_err(|error| if is_full(error) { ClusterError::TenantQuota(quota) } else { error })
+            let is_full = |error| error == ClusterError::Refused(ReachedLimit::Retained);
+            response.await.map_err(|error| if is_full(error) { limit.into() } else { error })
         })
-    }
-
-    /// Checks that the disks can take a retained message. Keep the permit until it is submitted. An empty payload, which
-    /// deletes the retained message, is always allowed.
-    ///
-    /// # Errors
-    /// [`StorageBackpressure`] if the message must wait, or be refused.
-    pub fn admit(&self, message: &Message) -> Result<Option<InFlightPermit>, StorageBackpressure> {
-        if message.payload.is_empty() {
-            return Ok(None);
-        }
-        let shard = self.replica.shard_of(&message.topic);
-        if self.shards.is_low_on_disk(shard) {
-            return Err(StorageBackpressure::NoRoom(shard));
-        }
-        self.shards.admit_message(std::iter::once(shard), message.content_len()).map(Some)
     }
 
     /// Returns the range that has a topic. It can still be read after its shard has split.
@@ -196,14 +180,16 @@ impl RetainedStore {
     }
 
     /// Returns `false` if the local replica shows that [`Self::read_retained_page`] would find nothing.
-    pub fn may_have_retained(&self, range: ShardRange, filter: &str, read_point: RetainedReadPoint) -> bool {
+    pub async fn may_have_retained(&self, range: ShardRange, filter: &str, read_point: RetainedReadPoint) -> bool {
         let replica = self.shards.replica(range.shard).filter(|replica| replica.applied().get() >= read_point.index);
-        replica.is_none_or(|replica| {
+        let Some(replica) = replica else { return true };
+        let search = || {
             let now = replica.log_time_now();
             let page = replica.shard().find_retained(filter, None, 1, None, now);
             let has_split = replica.shard().range().is_some_and(|current| current.end_slot < range.end_slot);
             has_split || !page.items.is_empty() || page.next_cursor.is_some()
-        })
+        };
+        self.shards.long_work.run(search).await
     }
 
     /// Reads a page of a range's retained messages that match `filter` and whose topics sort after `after`. Messages
@@ -282,7 +268,8 @@ impl RetainedStore {
                 .await
                 .map_err(|_| ClusterError::Timeout)?
         {
-            return replica.read_retained(filter, after, limit, before).map_err(|error| {
+            let page = self.shards.long_work.run(|| replica.read_retained(filter, after, limit, before)).await;
+            return page.map_err(|error| {
                 tracing::error!(%error, shard = shard.0, "failed to read retained messages");
                 ClusterError::MessageUnreadable
             });

@@ -15,6 +15,7 @@ use rollcall_schema::shard::{
 use rollcall_state::shared_group::{GroupQueue, dead_letter_inbox_id};
 use tokio::time::{sleep, timeout};
 
+use crate::admission::{NotAdmitted, ReachedLimit, WaitCause};
 use crate::consensus::error::ClusterError;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
@@ -22,7 +23,7 @@ use crate::shard::ShardRouter;
 use crate::shared_group::inspect::{serve_group_depths, serve_group_messages};
 use crate::shared_group::link::SharedGroupLinks;
 use crate::shared_group::room::BacklogEstimates;
-use crate::shared_group::{QueueRoom, SharedGroupMember, SharedGroupMemberOptions};
+use crate::shared_group::{SharedGroupMember, SharedGroupMemberOptions};
 
 /// How long a read of backlogs waits for the shard's leader. Then it accepts figures that may be outdated.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(500);
@@ -106,16 +107,26 @@ impl SharedQueues {
         timeout(self.config.claim_timeout, response).await.map_err(|_| ClusterError::Timeout)??.count()
     }
 
-    /// Reserves room for a message of `bytes` in a queue, by this node's estimate of its backlog. If that is
-    /// [`QueueRoom::Unknown`], call [`Self::estimate_backlog`] and try again. `tenant` is that of the message, or empty.
-    pub fn reserve_queue_room(&self, inbox_id: &str, tenant: &str, limits: InboxLimits, bytes: u64) -> QueueRoom {
-        let room = self.backlog_estimates.reserve(inbox_id, tenant, limits, bytes);
-        self.config.meters.group_rejections.increment((room == QueueRoom::Full).into());
-        room
+    /// Reserves room for a message of `bytes` in a queue, by this node's estimate of its backlog. `tenant` is that of the
+    /// message, or empty.
+    pub(crate) fn reserve_queue_room(
+        &self,
+        shard: GroupId,
+        inbox_id: &str,
+        tenant: &str,
+        limits: InboxLimits,
+        bytes: u64,
+    ) -> Result<(), NotAdmitted> {
+        let unknown = || WaitCause::UnknownBacklog { shard, inbox_id: inbox_id.to_owned(), tenant: tenant.to_owned() };
+        if self.backlog_estimates.reserve(inbox_id, tenant, limits, bytes).ok_or_else(unknown)? {
+            return Ok(());
+        }
+        self.config.meters.group_rejections.increment(1);
+        Err(ReachedLimit::GroupQueue.into())
     }
 
     /// Reads the backlog of a queue for [`Self::reserve_queue_room`].
-    pub async fn estimate_backlog(&self, shard: GroupId, inbox_id: String, tenant: String) {
+    pub(crate) async fn estimate_backlog(&self, shard: GroupId, inbox_id: String, tenant: String) {
         let read =
             timeout(self.config.rpc_timeout, self.read_group_depths(shard, vec![inbox_id.clone()], &tenant)).await;
         match read.ok().flatten().and_then(|mut depths| depths.pop()) {

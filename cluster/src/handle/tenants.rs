@@ -3,9 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rollcall_proto::client_id::ClientId;
 use rollcall_proto::tenant;
 use rollcall_proto::tenant::Tenant;
 use rollcall_proto::topic;
+use rollcall_schema::roster::{Claim, TenantQuota};
+use rollcall_state::cost;
 use rollcall_state::roster::NameConflict;
 use rollcall_state::tenants::DEFAULT_SHARE_DIVISOR;
 use rollcall_state::tenants::{TenantMode, TenantQuotas};
@@ -13,10 +16,11 @@ use rollcall_util::clock::boottime;
 use tokio::time::Instant;
 
 use super::{Cluster, OperationError};
+use crate::admission::ReachedLimit;
 use crate::consensus::error::ClusterError;
 use crate::shard::ReadLimit;
 use crate::shard::tenant_storage::TenantStorage;
-use crate::tenants::{EventBudgets, EventCause, TenantRates, effective_quotas};
+use crate::tenants::{EventBudgets, EventCause, TenantRates, event_units, with_default_shares};
 
 /// Matches every topic that begins with `$tenant/`.
 const ALL_TENANT_TOPICS: &str = "$tenant/+/#";
@@ -68,16 +72,53 @@ impl Cluster {
         topic::is_reserved(topic) || (tenant::is_reserved_topic(topic) && self.has_tenants())
     }
 
-    /// Returns the quotas that are in force for a tenant, including the default shares.
+    /// Returns the quotas that are in force for a tenant, including the default shares. The caller must not hold the
+    /// roster lock.
     pub fn quotas_of(&self, tenant: &str) -> TenantQuotas {
-        effective_quotas(self.config(), self.replica(), tenant)
+        let stored = TenantQuotas::of(self.roster().registry(), tenant);
+        with_default_shares(stored, self.config(), self.state_use().budget_bytes)
     }
 
-    /// Charges lifecycle events to a tenant's share of the event log, and returns whether it had room for them.
-    pub fn try_charge_events(&self, tenant: &Tenant, cause: EventCause) -> bool {
-        let share_of_log = self.config().max_stored_events / DEFAULT_SHARE_DIVISOR;
-        let size = EventBudgets::size(share_of_log, self.roster().sessions().of_tenant(tenant.name()).sessions);
-        self.tenants().event_budgets.lock().try_charge(tenant, cause, size, boottime())
+    /// Charges the events of a connection to its tenant's share of the event log, and checks that it may bring a will.
+    ///
+    /// # Errors
+    /// If the tenant has reached a quota.
+    pub fn charge_connect(&self, tenant: &Tenant, claim: &Claim) -> Result<(), ReachedLimit> {
+        let client_id = claim.client_id();
+        let units_of = |name_bytes| event_units(cost::event_bytes(name_bytes, ""));
+        let units = units_of(cost::name_bytes(client_id, claim.username.as_deref()));
+        // An UNSUBSCRIBE is never refused, because the SUBSCRIBE has paid for it. With a longer username, that was too little.
+        let surcharge = self.roster().sessions().get(client_id).filter(|_| !claim.clean_start).map_or(0, |old| {
+            old.subscriptions.len() as u64 * units.saturating_sub(units_of(old.name_bytes(client_id)) + 1)
+        });
+        if claim.will.is_some() && !self.tenants().rates.admits_will(tenant) {
+            return Err(ReachedLimit::Tenant(TenantQuota::PublishRate));
+        }
+        // One event is for its disconnect.
+        self.charge_events(tenant, EventCause::Connect(2 * units + surcharge))
+    }
+
+    /// Charges the events of a SUBSCRIBE to its tenant's share of the event log.
+    ///
+    /// # Errors
+    /// If that has no room for them.
+    pub fn charge_subscribe(
+        &self,
+        tenant: &Tenant,
+        client_id: &ClientId,
+        filters: &mut dyn Iterator<Item = &str>,
+    ) -> Result<(), ReachedLimit> {
+        let name_bytes = self.roster().sessions().name_bytes_of(client_id);
+        let units = filters.map(|filter| event_units(cost::event_bytes(name_bytes, filter))).sum();
+        self.charge_events(tenant, EventCause::Subscribe(units))
+    }
+
+    fn charge_events(&self, tenant: &Tenant, cause: EventCause) -> Result<(), ReachedLimit> {
+        let log_units = self.config().max_stored_events.min(event_units(self.events().max_bytes()));
+        let size =
+            EventBudgets::size(log_units / DEFAULT_SHARE_DIVISOR, self.roster().sessions().of_tenant(tenant.name()));
+        let fits = self.tenants().event_budgets.lock().try_charge(tenant, cause, size, boottime());
+        fits.then_some(()).ok_or(ReachedLimit::Tenant(TenantQuota::Events))
     }
 
     /// Switches tenants on, unless they are. That cannot be undone.

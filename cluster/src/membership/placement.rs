@@ -199,7 +199,7 @@ impl ShardManager {
         let outbox = Outbox { shards: shards.clone(), replica: replica.clone() };
         self.spawn_leader_task("shard receipts", group, ReceiptTask { outbox: outbox.clone() });
         if group.group_id == DELAYED_SHARD {
-            let task = DelayedTask { outbox, transfer_gate: group.transfer_gate.clone(), published_up_to: None };
+            let task = DelayedTask { outbox, transfer_gate: group.transfer_gate.clone(), published: Vec::new() };
             self.spawn_leader_task("delayed messages", group, task);
         }
         let roster = self.replica.clone();

@@ -1,7 +1,7 @@
 //! Compares the memory of the process with `node.max_memory`, and derives the limits that apply near it.
 //!
 //! The memory is measured instead of added up, so nothing is missed, and a small message costs nothing. It includes
-//! what the kernel holds for slow readers.
+//! what the kernel holds for slow readers, and for publishers that have to wait.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use rollcall_platform::environment::simulator;
 use rollcall_platform::process_status;
 use rollcall_proto::time::BootTime;
 use rollcall_util::clock::boottime;
-use rollcall_util::net::blocked_output_bytes;
+use rollcall_util::net::kernel_buffer_bytes;
 
 /// The pressure falls only this far below its threshold, so that it does not flap.
 const HYSTERESIS_PERCENT: u64 = 3;
@@ -99,7 +99,7 @@ impl MemoryBudget {
             Some(simulator) => self.max_bytes * simulator.used_memory_percent() / 100,
             None => {
                 let status = process_status();
-                status.anonymous_bytes.or(status.resident_bytes)? + blocked_output_bytes()
+                status.anonymous_bytes.or(status.resident_bytes)? + kernel_buffer_bytes()
             }
         };
         self.pressure.store(self.pressure().next(used_bytes * 100 / self.max_bytes) as u8, Ordering::Relaxed);

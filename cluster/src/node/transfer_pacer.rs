@@ -2,19 +2,20 @@
 //!
 //! At full speed, a copy takes all the CPU time and disk bandwidth that it can get, and delays every commit.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rollcall_platform::environment::simulator;
+use rollcall_proto::time::BootTime;
 use rollcall_storage::RaftLog;
+use rollcall_util::bucket::{BucketRate, TokenBucket};
+use rollcall_util::clock::boottime;
 
 /// The size of one chunk of a transfer. A commit may have to wait while one is read, sent or written.
 pub(crate) const TRANSFER_CHUNK_BYTES: usize = 64 << 10;
-/// The rate of a transfer while the log does not grow.
-const BASE_BYTES_PER_SECOND: f64 = (64 << 20) as f64;
+/// The rate of a transfer while the log does not grow. The burst is what it may save up while it waits for its receiver.
+const BASE_RATE: BucketRate = BucketRate { burst: (4 * TRANSFER_CHUNK_BYTES) as f64, per_second: (64 << 20) as f64 };
 /// Each byte that is written to the log allows this many more, so that a transfer always gains on the clients.
 const BYTES_PER_LOG_BYTE: u64 = 2;
-/// The most that a transfer may save up while it waits for its receiver.
-const MAX_BURST_BYTES: u64 = 4 * TRANSFER_CHUNK_BYTES as u64;
 
 /// Paces one transfer.
 pub(crate) struct TransferPacer {
@@ -24,42 +25,35 @@ pub(crate) struct TransferPacer {
 
 impl TransferPacer {
     pub(crate) fn new(log: RaftLog) -> Self {
-        let allowance = TransferAllowance::new(Instant::now(), log.stats().written_bytes);
+        let allowance = TransferAllowance { bucket: TokenBucket::default(), log_bytes: log.stats().written_bytes };
         TransferPacer { log, allowance }
     }
 
     /// Blocks the thread until `bytes` may be sent. A simulated node has no thread to block, and is not paced.
     pub(crate) fn wait(&mut self, bytes: usize) {
         if simulator().is_none() {
-            std::thread::sleep(self.allowance.take(bytes, Instant::now(), self.log.stats().written_bytes));
+            std::thread::sleep(self.allowance.take(bytes, boottime(), self.log.stats().written_bytes));
         }
     }
 }
 
 /// A token bucket that is filled by time and by the growth of the log.
+#[derive(Default)]
 struct TransferAllowance {
-    /// Negative while the sender has to wait.
-    available_bytes: f64,
-    updated_at: Instant,
-    /// The log's count of written bytes at `updated_at`.
+    bucket: TokenBucket,
+    /// The log's count of written bytes at the last call.
     log_bytes: u64,
 }
 
 impl TransferAllowance {
-    fn new(now: Instant, log_bytes: u64) -> Self {
-        TransferAllowance { available_bytes: MAX_BURST_BYTES as f64, updated_at: now, log_bytes }
-    }
-
     /// Takes `bytes`, and returns how long to wait before sending them.
-    fn take(&mut self, bytes: usize, now: Instant, log_bytes: u64) -> Duration {
-        let from_time = (now - self.updated_at).as_secs_f64() * BASE_BYTES_PER_SECOND;
-        let from_log = (log_bytes - self.log_bytes) * BYTES_PER_LOG_BYTE;
+    fn take(&mut self, bytes: usize, now: BootTime, log_bytes: u64) -> Duration {
+        let from_log = ((log_bytes - std::mem::replace(&mut self.log_bytes, log_bytes)) * BYTES_PER_LOG_BYTE) as f64;
+        // Time fills the bucket first, because it adds nothing to a surplus.
+        self.bucket.take(0.0, BASE_RATE, now);
         // One write of the log can exceed the burst size, and must still count in full.
-        let max_bytes = self.available_bytes.max((MAX_BURST_BYTES + from_log) as f64);
-        self.available_bytes = (self.available_bytes + from_time + from_log as f64).min(max_bytes) - bytes as f64;
-        self.updated_at = now;
-        self.log_bytes = log_bytes;
-        Duration::from_secs_f64((-self.available_bytes).max(0.0) / BASE_BYTES_PER_SECOND)
+        self.bucket.refund(from_log, from_log);
+        self.bucket.take(bytes as f64, BASE_RATE, now)
     }
 }
 
@@ -69,8 +63,8 @@ mod tests {
 
     /// Returns the MiB that a sender without other delays sends in one second, while the log grows in steps of 4 MiB.
     fn mib_in_one_second(idle_before: Duration, log_mib_per_second: f64) -> usize {
-        let created_at = Instant::now();
-        let mut allowance = TransferAllowance::new(created_at, 0);
+        let created_at = BootTime::default();
+        let mut allowance = TransferAllowance::default();
         let mut elapsed = Duration::ZERO;
         let mut sent_bytes = 0;
         while elapsed < Duration::from_secs(1) {

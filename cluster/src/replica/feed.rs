@@ -1,14 +1,15 @@
 //! The log of lifecycle events as readers see it: the latest from memory, and older ones from disk.
 //!
 //! Events are appended while the roster's log is applied, which must never wait for a sync. So when a segment is full,
-//! new events stay in memory until a background task has synced it and started the next one.
+//! new events stay in memory until a background task has synced it and started the next one. Only if they
+//! arrive much faster than the disk takes them does the roster wait.
 
 mod client_index;
 
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -24,17 +25,19 @@ use client_index::ClientEventIndex;
 use rollcall_schema::ids::{Epoch, Seq};
 
 use crate::node::blocking::run_blocking;
+use crate::node::disk_space::DiskSpaceMonitor;
 
 /// An event with a cache for its rendered form, shared by all readers.
 #[derive(Debug)]
 pub struct RecordedEvent {
     pub event: LifecycleEvent,
+    size_bytes: usize,
     rendered: OnceLock<Bytes>,
 }
 
 impl RecordedEvent {
     pub fn new(event: LifecycleEvent) -> Arc<Self> {
-        Arc::new(RecordedEvent { event, rendered: OnceLock::new() })
+        Arc::new(RecordedEvent { size_bytes: event.encoded_len(), event, rendered: OnceLock::new() })
     }
 
     /// Returns the rendered event. `render` runs only once, however many readers there are.
@@ -45,6 +48,18 @@ impl RecordedEvent {
 
 /// How many events are indexed or written to disk at a time.
 const EVENTS_PER_READ: usize = 10_000;
+/// A read or a write ends once its events have this size.
+const MAX_BYTES_PER_READ: usize = 1 << 20;
+/// The cache holds fewer events if they are larger than this on average.
+const MAX_AVERAGE_CACHED_BYTES: usize = 2 << 10;
+/// The disk holds fewer events if they are larger than this on average.
+const MAX_AVERAGE_STORED_BYTES: u64 = 4 << 10;
+/// No entry is applied while the events that wait for the disk take this much more than the cache.
+const MAX_UNWRITTEN_BYTES: usize = 16 << 20;
+/// The events may take this fraction (1/N) of the disk.
+const DISK_DIVISOR: u64 = 4;
+/// They may always take this much, which is a few segments.
+const MIN_DISK_BYTES: u64 = 16 << 20;
 
 /// How many events are read per connection in the search for disconnects. It bounds the work, because a client that is
 /// rejected repeatedly has many other events.
@@ -61,6 +76,8 @@ pub struct EventFeed {
     log: EventLog,
     /// The latest events, including all that are not on disk yet.
     recent: RwLock<VecDeque<Arc<RecordedEvent>>>,
+    /// The size of `recent`. It is written under its lock.
+    recent_bytes: AtomicUsize,
     client_index: Mutex<ClientEventIndex>,
     /// Held while `last` changes, but never during a sync.
     append_lock: Mutex<()>,
@@ -72,6 +89,9 @@ pub struct EventFeed {
     last: watch::Sender<Seq>,
     /// Notified when events wait to be written, or old ones to be pruned.
     has_backlog: Notify,
+    disk_space: Option<Arc<DiskSpaceMonitor>>,
+    /// The size of the log when half of the disk's reserve was used up. It does not grow until there is room again.
+    bytes_on_full_disk: Mutex<Option<u64>>,
 }
 
 impl EventFeed {
@@ -91,7 +111,33 @@ impl EventFeed {
             pinned_after: AtomicU64::new(u64::MAX),
             last,
             has_backlog: Notify::new(),
+            recent_bytes: AtomicUsize::new(0),
+            disk_space: None,
+            bytes_on_full_disk: Mutex::default(),
         }
+    }
+
+    /// Limits the log by the size and the free space of its disk too.
+    pub(crate) fn on_disk(self, disk_space: Arc<DiskSpaceMonitor>) -> Self {
+        EventFeed { disk_space: Some(disk_space), ..self }
+    }
+
+    /// Returns how much of the disk the events within the retention may take.
+    pub(crate) fn max_bytes(&self) -> u64 {
+        self.max_bytes_for(self.retention)
+    }
+
+    fn max_bytes_for(&self, event_count: u64) -> u64 {
+        let share_of_disk = self.disk_space.as_ref().map_or(u64::MAX, |disk| disk.usage().total_bytes / DISK_DIVISOR);
+        (event_count * MAX_AVERAGE_STORED_BYTES).min(share_of_disk).max(MIN_DISK_BYTES)
+    }
+
+    pub(crate) fn has_too_many_unwritten(&self) -> bool {
+        self.recent_bytes.load(Ordering::Relaxed) > self.max_cached_bytes() + MAX_UNWRITTEN_BYTES
+    }
+
+    fn max_cached_bytes(&self) -> usize {
+        self.max_cached_events * MAX_AVERAGE_CACHED_BYTES
     }
 
     /// Returns the sequence number of the oldest event within the retention, or one above [`Self::last`] if there is
@@ -121,7 +167,7 @@ impl EventFeed {
             let next = after.0.saturating_add(1);
             if let Some(oldest) = recent.front().map(|record| record.event.seq).filter(|oldest| *oldest <= next) {
                 let skip = (next - oldest) as usize;
-                return Ok(recent.iter().skip(skip).take(limit).cloned().collect());
+                return Ok(one_read(recent.iter().skip(skip), limit).cloned().collect());
             }
         }
         let records = self.log.read(after.0, limit)?;
@@ -226,15 +272,20 @@ impl EventFeed {
     pub(crate) fn append(&self, events: Vec<LifecycleEvent>) -> io::Result<()> {
         let _append_guard = self.append_lock.lock();
         let known = self.last().0;
-        let fresh: Vec<LifecycleEvent> = events.into_iter().filter(|event| event.seq > known).collect();
-        let Some(last) = fresh.last().map(|event| event.seq) else { return Ok(()) };
-        if !fresh.iter().map(|event| event.seq).eq(known + 1..=last) {
+        let fresh: Vec<_> = events.into_iter().filter(|event| event.seq > known).map(RecordedEvent::new).collect();
+        let Some(last) = fresh.last().map(|record| record.event.seq) else { return Ok(()) };
+        if !fresh.iter().map(|record| record.event.seq).eq(known + 1..=last) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("events are missing after {known}")));
         }
         if self.log.last_seq() == known {
-            self.log.append_without_sync(&fresh.iter().map(encode).collect::<Vec<_>>())?;
+            let first = one_read(fresh.iter(), usize::MAX).map(|record| encode(&record.event));
+            self.log.append_without_sync(&first.collect::<Vec<_>>())?;
         }
-        self.recent.write().extend(fresh.into_iter().map(RecordedEvent::new));
+        {
+            let mut recent = self.recent.write();
+            self.recent_bytes.fetch_add(fresh.iter().map(|record| record.size_bytes).sum(), Ordering::Relaxed);
+            recent.extend(fresh);
+        }
         self.trim_recent();
         self.last.send_replace(Seq(last));
         let prune_every = (self.retention / PRUNES_PER_RETENTION).max(1);
@@ -248,9 +299,13 @@ impl EventFeed {
     fn trim_recent(&self) {
         let written = self.log.last_seq();
         let mut recent = self.recent.write();
-        let excess = recent.len().saturating_sub(self.max_cached_events);
-        let droppable = recent.partition_point(|record| record.event.seq <= written);
-        recent.drain(..excess.min(droppable));
+        let mut bytes = self.recent_bytes.load(Ordering::Relaxed);
+        while (recent.len() > self.max_cached_events || bytes > self.max_cached_bytes())
+            && let Some(oldest) = recent.pop_front_if(|record| record.event.seq <= written)
+        {
+            bytes -= oldest.size_bytes;
+        }
+        self.recent_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Writes the events that are only in memory to disk, whenever there are any. It returns only when the disk has
@@ -266,20 +321,36 @@ impl EventFeed {
     }
 
     /// Writes the events that are only in memory, and prunes those beyond the retention. It blocks on the disk.
-    fn write_backlog(&self) -> io::Result<()> {
+    pub(super) fn write_backlog(&self) -> io::Result<()> {
         let last = self.last().0;
         while self.log.last_seq() < last {
             let written = self.log.last_seq();
             let records: Vec<(u64, Bytes)> = {
                 let recent = self.recent.read();
                 let unwritten = recent.range(recent.partition_point(|record| record.event.seq <= written)..);
-                unwritten.take(EVENTS_PER_READ).map(|record| encode(&record.event)).collect()
+                one_read(unwritten, EVENTS_PER_READ).map(|record| encode(&record.event)).collect()
             };
             self.log.append(&records)?;
+            // A backlog can be larger than the room on the disk.
+            self.trim_recent();
+            self.prune()?;
         }
         self.trim_recent();
+        self.prune()
+    }
+
+    /// Deletes the events beyond the retention, and the oldest ones for which the disk has no room.
+    fn prune(&self) -> io::Result<()> {
         let pinned = self.log.last_seq().saturating_sub(self.pinned_after.load(Ordering::Acquire));
-        self.log.retain_last(pinned.clamp(self.retention, self.retention + MAX_EVENTS_PAST_RETENTION))
+        let event_count = pinned.clamp(self.retention, self.retention + MAX_EVENTS_PAST_RETENTION);
+        self.log.retain_last(event_count)?;
+        let is_full = |disk: &Arc<DiskSpaceMonitor>| disk.usage().free_bytes < disk.min_free_bytes() / 2;
+        let max_bytes = {
+            let mut frozen = self.bytes_on_full_disk.lock();
+            *frozen = self.disk_space.iter().any(is_full).then(|| frozen.unwrap_or_else(|| self.log.size_bytes()));
+            self.max_bytes_for(event_count).min(frozen.unwrap_or(u64::MAX).max(MIN_DISK_BYTES))
+        };
+        self.log.retain_bytes(max_bytes)
     }
 
     /// Keeps the events after `seq` on disk even beyond the retention, up to [`MAX_EVENTS_PAST_RETENTION`] more. It
@@ -320,7 +391,10 @@ impl EventFeed {
         self.log.append(records)?;
         let _append_guard = self.append_lock.lock();
         if self.log.last_seq() > self.last().0 {
-            self.recent.write().clear();
+            let mut recent = self.recent.write();
+            recent.clear();
+            self.recent_bytes.store(0, Ordering::Relaxed);
+            drop(recent);
             self.last.send_replace(Seq(self.log.last_seq()));
         }
         Ok(())
@@ -343,6 +417,19 @@ impl EventFeed {
         self.write_backlog()?;
         self.log.sync()
     }
+}
+
+/// Returns the first of the events, up to `limit` and about [`MAX_BYTES_PER_READ`].
+fn one_read<'a>(
+    events: impl Iterator<Item = &'a Arc<RecordedEvent>>,
+    limit: usize,
+) -> impl Iterator<Item = &'a Arc<RecordedEvent>> {
+    let mut bytes = 0;
+    events.take(limit).take_while(move |record| {
+        let has_room = bytes < MAX_BYTES_PER_READ;
+        bytes += record.size_bytes;
+        has_room
+    })
 }
 
 fn encode(event: &LifecycleEvent) -> (u64, Bytes) {

@@ -12,6 +12,7 @@ use rollcall_util::throttle::LogThrottle;
 use tokio::sync::Notify;
 
 use super::ShardRouter;
+use crate::admission::WaitCause;
 
 /// A message in flight takes this many times its size: it is written to the log and then to a file, and the reports of the
 /// free space lag behind.
@@ -36,15 +37,6 @@ pub(super) struct InFlightMessages {
 pub struct InFlightPermit {
     messages: Arc<InFlightMessages>,
     bytes: u64,
-}
-
-/// Why a message cannot be passed to its shards now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StorageBackpressure {
-    /// The message alone is too large for the room that is left on the disks of this shard.
-    NoRoom(GroupId),
-    /// It fits once no more than this many bytes are in flight.
-    TooMuchInFlight { max_bytes: u64 },
 }
 
 impl InFlightMessages {
@@ -107,14 +99,11 @@ impl Drop for InFlightPermit {
 impl ShardRouter {
     /// Checks that the disks can take one copy of a message for each of `shards`. Keep the permit until the commands are
     /// submitted, so that publishers on other threads cannot count on the same space.
-    ///
-    /// # Errors
-    /// [`StorageBackpressure`] if the message must wait, or be refused.
-    pub fn admit_message(
+    pub(crate) fn admit_message(
         &self,
         shards: impl Iterator<Item = GroupId> + Clone,
         message_bytes: usize,
-    ) -> Result<InFlightPermit, StorageBackpressure> {
+    ) -> Result<InFlightPermit, WaitCause> {
         let bytes = (message_bytes * shards.clone().count()) as u64;
         let (permit, total_bytes) = self.in_flight.add(bytes);
         if total_bytes <= self.in_flight.reserved_bytes.load(Ordering::Relaxed) {
@@ -134,7 +123,7 @@ impl ShardRouter {
             return Ok(permit);
         }
         if bytes <= max_bytes {
-            return Err(StorageBackpressure::TooMuchInFlight { max_bytes: max_bytes - bytes });
+            return Err(WaitCause::InFlight { max_bytes: max_bytes - bytes });
         }
         if self.in_flight.too_large_warnings.allows(TOO_LARGE_WARNING_INTERVAL) {
             tracing::warn!(
@@ -144,11 +133,11 @@ impl ShardRouter {
                 "a message is too large for the disk space that is left"
             );
         }
-        Err(StorageBackpressure::NoRoom(fullest))
+        Err(WaitCause::Disk(fullest))
     }
 
-    /// Waits until [`StorageBackpressure::TooMuchInFlight`] no longer applies.
-    pub async fn wait_for_in_flight_messages(&self, max_bytes: u64) {
+    /// Waits until [`WaitCause::InFlight`] no longer applies.
+    pub(crate) async fn wait_for_in_flight_messages(&self, max_bytes: u64) {
         self.in_flight.wait_until_at_most(max_bytes).await;
     }
 

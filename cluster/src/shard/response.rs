@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::ordering::OrderingPermit;
+use crate::admission::ReachedLimit;
 use crate::consensus::error::ClusterError;
 
 /// The result of a shard command that has been applied.
@@ -47,8 +48,8 @@ impl ShardResponse {
 ///
 /// It fails with [`ClusterError::Superseded`] if the command was rejected because its node epoch or session epoch had
 /// ended. It fails with [`ClusterError::NodeNotUp`] if this node's epoch ends before the response, and then the command
-/// may have been applied. It fails with [`ClusterError::QueueFull`] if the queue of a group has rejected the message,
-/// and with [`ClusterError::TooManyDelayed`] if a delayed message does not fit.
+/// may have been applied. It fails with [`ReachedLimit::GroupQueue`] if the queue of a group has rejected the message,
+/// and with [`ReachedLimit::Delayed`] if a delayed message does not fit.
 #[derive(Debug)]
 pub struct ShardResponseFuture(pub(super) Option<oneshot::Receiver<ShardResponse>>);
 
@@ -59,8 +60,12 @@ impl Future for ShardResponseFuture {
         let Some(receiver) = &mut self.0 else { return Poll::Ready(Err(ClusterError::NodeNotUp)) };
         Poll::Ready(match ready!(Pin::new(receiver).poll(cx)) {
             Ok(ShardResponse { outcome: shard_outcome::Kind::Stale(_), .. }) => Err(ClusterError::Superseded),
-            Ok(ShardResponse { outcome: shard_outcome::Kind::QueueFull(_), .. }) => Err(ClusterError::QueueFull),
-            Ok(ShardResponse { outcome: shard_outcome::Kind::DelayedFull(_), .. }) => Err(ClusterError::TooManyDelayed),
+            Ok(ShardResponse { outcome: shard_outcome::Kind::QueueFull(_), .. }) => {
+                Err(ClusterError::Refused(ReachedLimit::GroupQueue))
+            }
+            Ok(ShardResponse { outcome: shard_outcome::Kind::DelayedFull(_), .. }) => {
+                Err(ClusterError::Refused(ReachedLimit::Delayed))
+            }
             Ok(response) => Ok(response),
             Err(_) => Err(ClusterError::NodeNotUp),
         })

@@ -18,6 +18,7 @@ use rollcall_schema::node::{StoredByTenant, TenantStorageReply, TenantStorageReq
 use rollcall_schema::roster::TenantQuota;
 use rollcall_schema::shard::InboxTarget;
 use rollcall_schema::shard::{RetainedLimits, ShardTargets, SweepExpired, shard_command};
+use rollcall_state::cost;
 use rollcall_state::delayed::DELAYED_SHARD;
 use rollcall_state::shared_group::tenant_of_inbox;
 use rollcall_state::tenants::TenantQuotas;
@@ -25,13 +26,15 @@ use rollcall_util::clock::boottime;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
+use crate::admission::state_budget::StateGrowth;
+use crate::admission::{NotAdmitted, ReachedLimit, WaitCause};
 use crate::consensus::error::ClusterError;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::task::spawn_boxed;
 use crate::replica::RosterReplica;
 use crate::shard::serve::replica_unavailable;
 use crate::shard::{ShardReplica, ShardRouter};
-use crate::tenants::effective_quotas;
+use crate::tenants::{retained_memory_share, with_default_shares};
 use account::{Allowance, StorageAccount};
 
 /// The steps of all nodes together are this fraction (1/N) of a quota. The room for [`StoragePriority::Accepted`] is as large.
@@ -47,40 +50,28 @@ const ENCODING_OVERHEAD_BYTES: usize = 24;
 
 /// Whether the sender of a message can be told that it was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StoragePriority {
+pub(crate) enum StoragePriority {
     Refusable,
     /// A will, a receipt, a dead letter or a message that is retained already. It may exceed the quota a little.
     Accepted,
 }
 
-/// Why a tenant's message cannot be stored now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StorageRefusal {
-    Full(TenantQuota),
-    /// Call [`TenantStorage::refresh`], and try again.
-    Unknown,
-}
-
-/// The retained quota that a tenant has reached, if any. Its messages can then still replace others, which only the shard can
-/// tell.
+/// The limits on retained messages that are reached. A message can then still replace another, which only its shard can tell.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct RetainedRoom {
-    is_count_reached: bool,
-    are_bytes_reached: bool,
+pub(crate) struct RetainedRoom {
+    /// The limit that allows no further topic.
+    pub topic_limit: Option<ReachedLimit>,
+    /// The limit that allows no further bytes.
+    pub byte_limit: Option<ReachedLimit>,
 }
 
 impl RetainedRoom {
-    /// Returns the limits with which the shard refuses whatever would take more of a quota that is reached.
-    pub(crate) fn restrict(self, limits: RetainedLimits) -> RetainedLimits {
+    /// Returns the limits with which the shard refuses whatever would take more of a limit that is reached.
+    pub fn restrict(self, limits: RetainedLimits) -> RetainedLimits {
         RetainedLimits {
-            max_messages: if self.is_count_reached { 0 } else { limits.max_messages },
-            max_bytes: if self.are_bytes_reached { 0 } else { limits.max_bytes },
+            max_messages: if self.topic_limit.is_some() { 0 } else { limits.max_messages },
+            max_bytes: if self.byte_limit.is_some() { 0 } else { limits.max_bytes },
         }
-    }
-
-    pub(crate) fn reached_quota(self) -> Option<TenantQuota> {
-        let bytes = self.are_bytes_reached.then_some(TenantQuota::RetainedBytes);
-        self.is_count_reached.then_some(TenantQuota::RetainedMessages).or(bytes)
     }
 }
 
@@ -104,15 +95,12 @@ impl TenantStorage {
     }
 
     /// Counts a message towards the queues of its tenant. Submit it to the shards right afterwards.
-    ///
-    /// # Errors
-    /// If it must be refused, or has to wait.
-    pub fn reserve_queued(
+    pub(crate) fn reserve_queued(
         &self,
         message: &Message,
         inboxes: &[ShardTargets],
         priority: StoragePriority,
-    ) -> Result<(), StorageRefusal> {
+    ) -> Result<(), NotAdmitted> {
         let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Ok(()) };
         let targets = inboxes.iter().flat_map(|shard| &shard.targets);
         let copies = targets.filter(|target| tenant_of_inbox(&target.client_id) == Some(tenant)).count() as u64;
@@ -120,10 +108,7 @@ impl TenantStorage {
     }
 
     /// Like [`Self::reserve_queued`], for a delayed message.
-    ///
-    /// # Errors
-    /// As [`Self::reserve_queued`].
-    pub fn reserve_delayed(&self, message: &Message) -> Result<(), StorageRefusal> {
+    pub(crate) fn reserve_delayed(&self, message: &Message) -> Result<(), NotAdmitted> {
         let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Ok(()) };
         self.reserve_copies(tenant, message, 1, StoragePriority::Refusable, [DELAYED_SHARD])
     }
@@ -135,21 +120,22 @@ impl TenantStorage {
         copies: u64,
         priority: StoragePriority,
         shards: impl IntoIterator<Item = GroupId>,
-    ) -> Result<(), StorageRefusal> {
+    ) -> Result<(), NotAdmitted> {
         let Some((account, cost, allowance)) = self.queue_cost(tenant, message, copies, priority) else {
             return Ok(());
         };
         let mut account = account.lock();
-        check_queue_room(&mut account, cost, allowance)?;
+        check_queue_room(&mut account, message, cost, allowance)?;
         account.charge(cost, shards);
         Ok(())
     }
 
     /// Like [`Self::reserve_queued`], but counts nothing. `count_copies` is called only if the tenant has that quota.
-    ///
-    /// # Errors
-    /// As [`Self::reserve_queued`].
-    pub fn check_queued(&self, message: &Message, count_copies: impl FnOnce() -> u64) -> Result<(), StorageRefusal> {
+    pub(crate) fn check_queued(
+        &self,
+        message: &Message,
+        count_copies: impl FnOnce() -> u64,
+    ) -> Result<(), NotAdmitted> {
         let tenant = self.replica.tenant_of(&message.topic);
         let Some(tenant) = tenant.filter(|tenant| self.account_of(tenant).1.max_queued_bytes.is_some()) else {
             return Ok(());
@@ -157,14 +143,16 @@ impl TenantStorage {
         // A tenant must be able to make room by clearing a retained message.
         let priority = if message.payload.is_empty() { StoragePriority::Accepted } else { StoragePriority::Refusable };
         let cost = self.queue_cost(tenant, message, count_copies(), priority);
-        cost.map_or(Ok(()), |(account, cost, allowance)| check_queue_room(&mut account.lock(), cost, allowance))
+        cost.map_or(Ok(()), |(account, cost, allowance)| {
+            check_queue_room(&mut account.lock(), message, cost, allowance)
+        })
     }
 
-    /// Like [`Self::reserve_queued`], for the copy of a retained message in the inbox of `client_id`.
+    /// Counts the copy of a retained message in the inbox of `client_id` towards the queues of its tenant.
     ///
     /// # Errors
-    /// As [`Self::reserve_queued`].
-    pub fn reserve_copy(&self, message: &Message, client_id: &str, shard: GroupId) -> Result<(), StorageRefusal> {
+    /// If it must wait or be refused.
+    pub fn reserve_copy(&self, message: &Message, client_id: &str, shard: GroupId) -> Result<(), NotAdmitted> {
         if self.replica.tenant_of(client_id).is_none() {
             return Ok(());
         }
@@ -176,7 +164,7 @@ impl TenantStorage {
     pub async fn wait_to_reserve_copy(self: &Arc<Self>, message: &Message, client_id: &str, shard: GroupId) -> bool {
         loop {
             match self.reserve_copy(message, client_id, shard) {
-                Err(StorageRefusal::Unknown) => self.refresh(&message.topic).await,
+                Err(NotAdmitted::Wait(_)) => self.refresh(&message.topic).await,
                 decided => return decided.is_ok(),
             }
         }
@@ -199,45 +187,67 @@ impl TenantStorage {
         Some((account, cost, allowance))
     }
 
-    /// Counts a message towards the retained quotas of its tenant. Submit it to its shard right afterwards. Returns `None` if
-    /// [`Self::refresh`] must be called first.
-    pub fn reserve_retained(&self, message: &Message, priority: StoragePriority) -> Option<RetainedRoom> {
-        let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Some(RetainedRoom::default()) };
-        let (account, quotas) = self.account_of(tenant);
-        let shard = self.replica.shard_of(&message.topic);
-        let [count, bytes] = [quotas.max_retained_messages, quotas.max_retained_bytes]
-            .map(|quota| self.allowance(quota.unwrap_or(u64::MAX), priority));
-        let mut account = account.lock();
-        if message.payload.is_empty() {
-            // Whoever makes room expects the next message to fit.
-            account.record_removal(shard);
-            return Some(RetainedRoom::default());
-        }
-        let mut cost = StoredByTenant { retained_messages: 1, retained_bytes: stored_bytes(message), queued_bytes: 0 };
-        let now = boottime();
-        let room = RetainedRoom {
-            is_count_reached: !account.has_room(|stored| stored.retained_messages, cost, count, now).ok()?,
-            are_bytes_reached: !account.has_room(|stored| stored.retained_bytes, cost, bytes, now).ok()?,
-        };
-        if room.reached_quota().is_some() {
-            cost.retained_messages = 0;
-        }
-        if !room.are_bytes_reached {
-            account.charge(cost, [shard]);
-        }
-        Some(room)
-    }
-
-    /// Like [`Self::reserve_retained`], and waits for the readings that it needs.
-    pub async fn wait_to_reserve_retained(
-        self: &Arc<Self>,
+    /// Counts a message towards the state budget and the retained quotas of its tenant. Submit it to its shard right afterwards.
+    pub(crate) fn reserve_retained(
+        &self,
         message: &Message,
         priority: StoragePriority,
-    ) -> RetainedRoom {
+    ) -> Result<RetainedRoom, WaitCause> {
+        let tenant = self.replica.tenant_of(&message.topic);
+        if message.payload.is_empty() {
+            if let Some(tenant) = tenant {
+                // Whoever makes room expects the next message to fit.
+                self.account_of(tenant).0.lock().record_removal(self.replica.shard_of(&message.topic));
+            }
+            return Ok(RetainedRoom::default());
+        }
+        let room = tenant.map_or(Some(RetainedRoom::default()), |name| self.charge_retained(name, message, priority));
+        let room = room.ok_or_else(|| WaitCause::UnknownTenantStorage(message.topic.clone()))?;
+        // The reservation need not be kept, because the queues of the shards limit what is in flight.
+        let bytes = cost::retained_topic_bytes(&message.topic);
+        let state_limit = self.shards.state_budget().reserve(StateGrowth::RetainedTopic, bytes, None).err();
+        Ok(RetainedRoom { topic_limit: room.topic_limit.or(state_limit), ..room })
+    }
+
+    /// Returns `None` if the tenant's figures must be read first.
+    fn charge_retained(&self, tenant: &str, message: &Message, priority: StoragePriority) -> Option<RetainedRoom> {
+        let (account, stored_quotas) = self.account_of(tenant);
+        let budget_bytes = self.shards.state_budget().current_use().budget_bytes;
+        let quotas = with_default_shares(stored_quotas, &self.config, budget_bytes);
+        let memory_share = retained_memory_share(stored_quotas, budget_bytes);
+        let [count, bytes, memory] = [quotas.max_retained_messages, quotas.max_retained_bytes, memory_share]
+            .map(|quota| self.allowance(quota.unwrap_or(u64::MAX), priority));
+        let shard = self.replica.shard_of(&message.topic);
+        let mut cost = StoredByTenant {
+            retained_messages: 1,
+            retained_bytes: stored_bytes(message),
+            retained_topic_bytes: cost::retained_topic_bytes(&message.topic),
+            queued_bytes: 0,
+        };
+        let now = boottime();
+        let mut account = account.lock();
+        let mut check = |quota, figure, allowance| {
+            account.has_room(figure, cost, allowance, now).map(|fits| (!fits).then_some(ReachedLimit::Tenant(quota)))
+        };
+        let count_limit = check(TenantQuota::RetainedMessages, |stored| stored.retained_messages, count)?;
+        let memory_limit = check(TenantQuota::RetainedMemory, |stored| stored.retained_topic_bytes, memory)?;
+        let byte_limit = check(TenantQuota::RetainedBytes, |stored| stored.retained_bytes, bytes)?;
+        let topic_limit = count_limit.or(memory_limit);
+        if topic_limit.is_some() {
+            cost = StoredByTenant { retained_messages: 0, retained_topic_bytes: 0, ..cost };
+        }
+        if byte_limit.is_none() {
+            account.charge(cost, [shard]);
+        }
+        Some(RetainedRoom { topic_limit, byte_limit })
+    }
+
+    /// Like [`Self::reserve_retained`] for a will, and waits for the readings that it needs.
+    pub(crate) async fn wait_to_retain_will(self: &Arc<Self>, will: &Message) -> RetainedRoom {
         loop {
-            match self.reserve_retained(message, priority) {
-                Some(room) => return room,
-                None => self.refresh(&message.topic).await,
+            match self.reserve_retained(will, StoragePriority::Accepted) {
+                Ok(room) => return room,
+                Err(_) => self.refresh(&will.topic).await,
             }
         }
     }
@@ -251,6 +261,7 @@ impl TenantStorage {
         Allowance { limit, step: margin / self.replica.topology().up_node_count().max(1) as u64 }
     }
 
+    /// Returns the account of a tenant, and its quotas in the registry.
     fn account_of(&self, tenant: &str) -> (Arc<Mutex<StorageAccount>>, TenantQuotas) {
         let account = {
             let mut accounts = self.accounts.lock();
@@ -260,14 +271,14 @@ impl TenantStorage {
         let generation = self.replica.tenants_generation();
         let cached = account.lock().quotas.filter(|(known, _)| *known == generation);
         let (_, quotas) = cached.unwrap_or_else(|| {
-            let current = (generation, effective_quotas(&self.config, &self.replica, tenant));
+            let current = (generation, TenantQuotas::of(self.replica.roster().registry(), tenant));
             *account.lock().quotas.insert(current)
         });
         (account, quotas)
     }
 
     /// Waits for a reading of what the tenant of `topic` has stored. Concurrent callers share one.
-    pub async fn refresh(self: &Arc<Self>, topic: &str) {
+    pub(crate) async fn refresh(self: &Arc<Self>, topic: &str) {
         let Some(tenant) = self.replica.tenant_of(topic) else { return };
         let (account, _) = self.account_of(tenant);
         let (mut finished, written) = account.lock().join_reading();
@@ -379,9 +390,13 @@ pub(crate) async fn serve_tenant_storage(
 
 fn check_queue_room(
     account: &mut StorageAccount,
+    message: &Message,
     cost: StoredByTenant,
     allowance: Allowance,
-) -> Result<(), StorageRefusal> {
-    let has_room = account.has_room(|stored| stored.queued_bytes, cost, allowance, boottime())?;
-    has_room.then_some(()).ok_or(StorageRefusal::Full(TenantQuota::QueuedBytes))
+) -> Result<(), NotAdmitted> {
+    match account.has_room(|stored| stored.queued_bytes, cost, allowance, boottime()) {
+        Some(true) => Ok(()),
+        Some(false) => Err(ReachedLimit::Tenant(TenantQuota::QueuedBytes).into()),
+        None => Err(WaitCause::UnknownTenantStorage(message.topic.clone()).into()),
+    }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use rollcall_proto::message::Message;
 use rollcall_schema::ids::{GroupId, LogIndex, LogTime};
-use rollcall_schema::roster::{DeliveredWills, DropWills, FireWills, MatchWills, WillId, roster_command};
+use rollcall_schema::roster::{DeliveredWills, DropWills, FireWills, MatchWills, TenantQuota, WillId, roster_command};
 use rollcall_schema::shard::{self, Enqueue, HandoffOrigin, OriginKind, SetRetained, ShardTargets};
 use rollcall_state::message::{from_body, with_nonce, with_queued_at, with_retained_index};
 use rollcall_state::receipts::{request_not_queued_receipt, request_receipts};
@@ -22,13 +22,14 @@ use rollcall_util::clock::wall_ms;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::admission::{NotAdmitted, ReachedLimit};
 use crate::consensus::error::ClusterError;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::roster_queue::RosterClient;
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::shard::nonce::nonce_for;
-use crate::shard::tenant_storage::{StoragePriority, StorageRefusal, TenantStorage};
+use crate::shard::tenant_storage::{StoragePriority, TenantStorage};
 use crate::shard::{ShardRouter, WILL_CONNECTION};
 
 /// How often due wills are checked for while there are any or the roster changes.
@@ -103,7 +104,7 @@ impl WillPublisher {
         let mut responses = Vec::with_capacity(firing.len());
         for will in firing {
             let Some(message) = from_body(will.will.message.clone(), None) else { continue };
-            let room = self.tenant_storage.wait_to_reserve_retained(&message, StoragePriority::Accepted).await;
+            let room = self.tenant_storage.wait_to_retain_will(&message).await;
             let shard = self.replica.roster().shards().shard_of(&message.topic);
             let retain = SetRetained {
                 message: will.will.message.clone(),
@@ -127,7 +128,7 @@ impl WillPublisher {
                     permits.extend(response.ordering_permit);
                 }
                 // It cannot be retained, but current subscribers still get it.
-                Err(ClusterError::TooManyRetained) => wills.push(id),
+                Err(ClusterError::Refused(ReachedLimit::Retained)) => wills.push(id),
                 Err(error) => return Err(error),
             }
         }
@@ -197,9 +198,9 @@ impl WillPublisher {
             let mut inboxes = self.inbox_targets(matched, message);
             match self.tenant_storage.reserve_queued(message, &inboxes, StoragePriority::Accepted) {
                 Ok(()) => return inboxes,
-                Err(StorageRefusal::Unknown) => self.tenant_storage.refresh(&message.topic).await,
-                Err(StorageRefusal::Full(quota)) => {
-                    self.replica.observer().on_will_over_quota(message, quota);
+                Err(NotAdmitted::Wait(_)) => self.tenant_storage.refresh(&message.topic).await,
+                Err(NotAdmitted::Refuse(_)) => {
+                    self.replica.observer().on_will_over_quota(message, TenantQuota::QueuedBytes);
                     for shard in &mut inboxes {
                         shard.targets.retain(|target| tenant_of_inbox(&target.client_id).is_none());
                     }

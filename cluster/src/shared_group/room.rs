@@ -16,15 +16,6 @@ use tokio::time::Instant;
 /// How long an estimate is used before the backlog is read again.
 const ESTIMATE_TTL: Duration = Duration::from_millis(250);
 
-/// Whether a queue can take a message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum QueueRoom {
-    Available,
-    Full,
-    /// Its backlog must be read first.
-    Unknown,
-}
-
 struct BacklogEstimate {
     total: QueueUse,
     /// The shares that have been asked for.
@@ -37,14 +28,11 @@ struct BacklogEstimate {
 pub(crate) struct BacklogEstimates(Mutex<HashMap<String, BacklogEstimate>>);
 
 impl BacklogEstimates {
-    /// Adds a message of `bytes` to the estimate, if it fits.
-    pub(crate) fn reserve(&self, inbox_id: &str, tenant: &str, limits: InboxLimits, bytes: u64) -> QueueRoom {
+    /// Adds a message of `bytes` to the estimate, if it fits. Returns whether it does, or `None` if the backlog must be read first.
+    pub(crate) fn reserve(&self, inbox_id: &str, tenant: &str, limits: InboxLimits, bytes: u64) -> Option<bool> {
         let mut estimates = self.0.lock();
-        let Some(estimate) = estimates.get_mut(inbox_id).filter(|estimate| estimate.read_at.elapsed() < ESTIMATE_TTL)
-        else {
-            return QueueRoom::Unknown;
-        };
-        let Some(held) = estimate.by_tenant.get_mut(tenant) else { return QueueRoom::Unknown };
+        let estimate = estimates.get_mut(inbox_id).filter(|estimate| estimate.read_at.elapsed() < ESTIMATE_TTL)?;
+        let held = estimate.by_tenant.get_mut(tenant)?;
         let total = &mut estimate.total;
         // Only the queues of the platform have shares.
         let has_share = !tenant.is_empty() && tenant_of_inbox(inbox_id).is_none();
@@ -53,11 +41,11 @@ impl BacklogEstimates {
             || total.bytes + bytes > limits.bytes
             || (has_share && !held.is_within_share(bytes, *total, limits))
         {
-            return QueueRoom::Full;
+            return Some(false);
         }
         held.add(bytes);
         total.add(bytes);
-        QueueRoom::Available
+        Some(true)
     }
 
     /// Stores a backlog that was just read, unless another publisher has done so meanwhile.

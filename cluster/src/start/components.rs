@@ -28,6 +28,7 @@ pub(super) struct ClusterComponents {
     pub disk_space: Arc<DiskSpaceMonitor>,
     pub admission: Arc<ReplicaAdmission>,
     pub disk_health: watch::Sender<DiskHealth>,
+    pub state_budget: Arc<StateBudget>,
     pub repair_marker: RepairMarker,
     /// The cluster that this node must rejoin, as of its start.
     pub former_cluster: Option<FormerCluster>,
@@ -50,6 +51,8 @@ impl ClusterComponents {
         let DiskComponents { files, presence, downtime_clock, disk_space, repair_marker, former_cluster } = disk;
         let leases = Arc::new(NodeLeases::new(config.route_lease, config.node_lease));
         let admission = Arc::new(ReplicaAdmission::new(disk_space.clone()));
+        let state_budget =
+            Arc::new(StateBudget::new(config.memory.max_bytes(), replica.clone(), groups.clone(), disk_space.clone()));
         let disk_health = watch::Sender::default();
         let local_status = Arc::new(LocalStatus {
             config: config.clone(),
@@ -60,6 +63,7 @@ impl ClusterComponents {
             downtime_clock: downtime_clock.clone(),
             disk_space: disk_space.clone(),
             admission: admission.clone(),
+            state_budget: state_budget.clone(),
             disk_health: disk_health.clone(),
             is_stopping: AtomicBool::new(false),
             instance_id: rand::random::<u64>() | 1,
@@ -93,6 +97,7 @@ impl ClusterComponents {
             peer_monitor,
             local_status,
             leases,
+            state_budget,
             files,
             presence,
             relay: RelayService::default(),
@@ -126,6 +131,7 @@ macro_rules! with_components {
 }
 pub(super) use with_components;
 
+use crate::admission::state_budget::StateBudget;
 use crate::consensus::groups::RaftGroups;
 use crate::consensus::leader_client::LeaderAccess;
 use crate::consensus::leader_service::LeaderService;

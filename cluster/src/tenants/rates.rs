@@ -4,12 +4,13 @@
 //! leave. So nothing is exchanged for a tenant that stays far below its quota.
 
 mod meter;
+mod wills;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use rollcall_proto::message::Message;
 use rollcall_proto::tenant::Tenant;
@@ -24,30 +25,25 @@ use tokio::time::{sleep, timeout};
 use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;
 use meter::{RateMeter, share_beside};
+use wills::WillMeter;
 
 /// How often a node that needs more than its part asks the others.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A node that does not respond within this time counts as needing all that it can get.
 const POLL_TIMEOUT: Duration = Duration::from_millis(500);
-/// Turns are given out this far ahead. That bounds what publishers who leave can waste, and how late a changed quota applies.
-const MAX_RESERVATION: Duration = Duration::from_secs(1);
+/// The first waiting publisher checks its turn at least this often, so that a changed quota or share applies soon.
+const MAX_TURN_WAIT: Duration = Duration::from_millis(250);
 /// Unused meters are kept until there are this many, or twice as many as after the last cleanup.
 const MIN_METERS_FOR_CLEANUP: usize = 1_024;
-
-/// When a message of a tenant may be published.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RateAdmission {
-    /// It is charged, and its turn comes after this time.
-    After(Duration),
-    /// It is not charged.
-    AskAgainAfter(Duration),
-}
 
 /// The use of both rates of one tenant on this node.
 #[derive(Debug, Default)]
 struct TenantMeters {
     messages: RateMeter,
     bytes: RateMeter,
+    wills: WillMeter,
+    /// The publishers that wait for the rates hold this lock one after the other, in the order in which they came.
+    line: Arc<tokio::sync::Mutex<()>>,
     /// Whether the tenant is in [`MeterTable::polled`].
     is_polled: bool,
 }
@@ -111,29 +107,78 @@ impl TenantRates {
         TenantRates { replica, peers, table: Mutex::default(), has_polled: Notify::new() }
     }
 
-    /// Decides when a message may be published, and charges it unless it must ask again.
-    pub fn admit(&self, limiter: &mut RateLimiter, tenant: &Tenant, message: &Message) -> RateAdmission {
+    /// Charges a message if the rates of its tenant let it pass now, and nobody else waits for them.
+    pub fn try_admit(&self, limiter: &mut RateLimiter, tenant: &Tenant, message: &Message) -> bool {
+        let Some(limits) = self.current_limits(limiter, tenant) else { return true };
+        self.try_charge(limits, tenant, charged_bytes(tenant, message), false).is_ok()
+    }
+
+    /// Charges a message when its turn has come. A publisher that leaves before that has taken nothing from the others.
+    pub fn wait_for_turn(self: &Arc<Self>, tenant: &Tenant, message: &Message) -> BoxFuture<'static, ()> {
+        let rates = self.clone();
+        let bytes = charged_bytes(tenant, message);
+        let tenant = tenant.clone();
+        Box::pin(async move {
+            let mut limiter = RateLimiter::default();
+            let Some(limits) = rates.current_limits(&mut limiter, &tenant) else { return };
+            let line = limits.meters.lock().line.clone();
+            let _first_in_line = line.lock().await;
+            while let Some(limits) = rates.current_limits(&mut limiter, &tenant)
+                && let Err(wait) = rates.try_charge(limits, &tenant, bytes, true)
+            {
+                sleep(wait.min(MAX_TURN_WAIT)).await;
+            }
+        })
+    }
+
+    /// Charges a will that has been published.
+    pub fn charge_will(&self, will: &Message) {
+        let Some(tenant) = self.replica.tenant_of(&will.publisher).and_then(|name| Tenant::parse(name).ok()) else {
+            return;
+        };
+        if let Some((meters, quotas, session_count)) = self.will_limits_of(&tenant) {
+            meters.lock().wills.charge(charged_bytes(&tenant, will), session_count, quotas, boottime());
+        }
+    }
+
+    /// Returns whether the wills of a tenant are within its rates, so that a client may connect with another one.
+    pub(crate) fn admits_will(&self, tenant: &Tenant) -> bool {
+        self.will_limits_of(tenant)
+            .is_none_or(|(meters, quotas, session_count)| meters.lock().wills.admits(session_count, quotas, boottime()))
+    }
+
+    fn will_limits_of(&self, tenant: &Tenant) -> Option<(SharedMeters, TenantQuotas, u64)> {
+        let meters = self.limits_of(tenant)?.meters;
+        let roster = self.replica.roster();
+        let session_count = roster.sessions().of_tenant(tenant.name()).sessions;
+        Some((meters, TenantQuotas::of(roster.registry(), tenant.name()), session_count))
+    }
+
+    fn current_limits<'a>(&self, limiter: &'a mut RateLimiter, tenant: &Tenant) -> Option<&'a RateLimits> {
         let generation = self.replica.tenants_generation();
         if limiter.generation != generation {
             *limiter = RateLimiter { generation, limits: self.limits_of(tenant) };
         }
-        let Some(limits) = &limiter.limits else { return RateAdmission::After(Duration::ZERO) };
+        limiter.limits.as_ref()
+    }
+
+    /// Charges a message of `bytes`, or returns how long it is until the debt of the earlier ones is repaid.
+    fn try_charge(&self, limits: &RateLimits, tenant: &Tenant, bytes: usize, is_first: bool) -> Result<(), Duration> {
         let now = boottime();
         let mut meters = limits.meters.lock();
         let wait = meters.charge(0, 0, limits.equal_share, now);
-        let admission = if wait > MAX_RESERVATION {
-            RateAdmission::AskAgainAfter(MAX_RESERVATION)
-        } else {
-            meters.charge(1, message.content_len().saturating_sub(tenant.prefix().len()), limits.equal_share, now);
-            RateAdmission::After(wait)
-        };
+        // The line is tried under the lock of the meters, so only a publisher that waits can be holding it.
+        let may_pass = wait.is_zero() && (is_first || meters.line.try_lock().is_ok());
+        if may_pass {
+            meters.charge(1, bytes, limits.equal_share, now);
+        }
         if !meters.is_polled && meters.needs_larger_share(limits.equal_share, now) {
             meters.is_polled = true;
             drop(meters);
             self.table.lock().polled.insert(tenant.clone(), limits.meters.clone());
             self.has_polled.notify_one();
         }
-        admission
+        may_pass.then_some(()).ok_or(wait)
     }
 
     fn limits_of(&self, tenant: &Tenant) -> Option<RateLimits> {
@@ -146,7 +191,8 @@ impl TenantRates {
             let now = boottime();
             table.by_tenant.retain(|_, meters| {
                 let demand = meters.lock().demand(now);
-                Arc::strong_count(meters) > 1 || demand.messages.max(demand.bytes).is_infinite()
+                let has_debt = demand.messages.max(demand.bytes).is_infinite() || !meters.lock().wills.is_idle(now);
+                Arc::strong_count(meters) > 1 || has_debt
             });
             table.len_after_cleanup = table.by_tenant.len();
         }
@@ -238,4 +284,9 @@ impl TenantRates {
         let reply = timeout(POLL_TIMEOUT, client.tenant_demand(request)).await.ok().and_then(Result::ok);
         reply.map(|reply| reply.into_inner().demands).unwrap_or_default()
     }
+}
+
+/// Returns the size of a message as its tenant sees it.
+fn charged_bytes(tenant: &Tenant, message: &Message) -> usize {
+    message.content_len().saturating_sub(tenant.prefix().len())
 }

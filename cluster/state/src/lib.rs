@@ -13,6 +13,7 @@
 //! `rollcall-cluster` feeds committed Raft entries to the `apply` methods, and acts on the effects that they return.
 
 pub mod batch_history;
+pub mod cost;
 pub mod delayed;
 pub mod delivery_options;
 pub mod flat_map;

@@ -63,11 +63,12 @@ pub use sessions::{SessionTable, TenantSessions};
 pub use shards::{AUTOMATIC_SHARD_COUNT, ShardPlanner, ShardTable};
 pub use shared_groups::SharedGroupIndex;
 pub use sorted_list::{SessionOrder, SortKey, SortedPage};
-pub use subscription_map::{SubscriptionMap, subscription_cost_bytes};
+pub use subscription_map::SubscriptionMap;
 pub use tenants::NameConflict;
 pub use will::{PendingWill, WillStore};
 pub use zones::NodeZones;
 
+pub use crate::cost::subscription_cost_bytes;
 pub use crate::page_map::PageMap;
 pub use crate::shard_map::{SLOT_COUNT, slot_of};
 use crate::shared_group::{NoQueueReason, SharedGroup};
@@ -175,6 +176,11 @@ impl Roster {
         self.sessions.will_bytes() + self.wills.waiting_bytes() + self.wills.due_bytes()
     }
 
+    /// Returns the [cost](crate::cost) of the sessions, subscriptions, wills and registry entries. The routes come on top.
+    pub fn cost_bytes(&self) -> u64 {
+        self.sessions.cost_bytes() + self.wills.waiting_bytes() + self.wills.due_bytes() + self.registry.cost_bytes()
+    }
+
     /// Returns why a group has no queue although it has a persistent member.
     pub fn no_queue_reason(&self, group: &SharedGroup) -> Option<NoQueueReason> {
         shared_groups::no_queue_reason(group, self.level())
@@ -215,6 +221,7 @@ impl Roster {
         self.sessions.check_invariants();
         self.nodes.check_invariants(self.sessions.owners());
         self.wills.check_invariants();
+        self.registry.check_invariants();
         self.presence.check_invariants(&self.registry, &self.sessions);
         self.shared_groups.check_invariants(&self.sessions, self.queue_builder());
     }

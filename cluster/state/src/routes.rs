@@ -22,6 +22,7 @@ use rollcall_schema::roster::SubscriptionOptions;
 use rollcall_schema::shard::InboxTarget;
 use smallvec::SmallVec;
 
+use crate::cost::route_bytes;
 use crate::flat_map::FlatMap;
 use crate::receipts::can_have_receipts;
 use crate::roster::{RouteChange, SessionOwner};
@@ -157,6 +158,8 @@ pub struct RouteTable {
     /// The number of changes so far.
     version: u64,
     removed_filter_count: u64,
+    /// The [cost](crate::cost) of the routes, without the entries of their subscriptions.
+    cost_bytes: u64,
     /// The version at the last [`Self::invalidate_matches`].
     min_match_version: u64,
     receipt_filters: Vec<String>,
@@ -197,10 +200,16 @@ impl RouteTable {
         self.trie.set_has_tenants(has_tenants);
     }
 
+    /// Returns the [cost](crate::cost) of the routes, without the entries of their subscriptions.
+    pub fn cost_bytes(&self) -> u64 {
+        self.cost_bytes
+    }
+
     /// Removes all routes. Their ids are not used again.
     pub fn clear(&mut self) {
         self.removed_filter_count += self.trie.len() as u64;
         self.trie = TopicTrie::new();
+        self.cost_bytes = 0;
         self.receipt_filters.clear();
     }
 
@@ -314,12 +323,16 @@ impl RouteTable {
     /// Changes the route of a filter, and removes it if it is empty afterwards.
     fn update_route(&mut self, key: &str, change: impl FnOnce(&mut FilterRoute)) {
         self.version += 1;
-        let route = self.trie.get_or_insert_with(key, || FilterRoute { id: self.version, ..FilterRoute::default() });
+        let route = self.trie.get_or_insert_with(key, || {
+            self.cost_bytes += route_bytes(key);
+            FilterRoute { id: self.version, ..FilterRoute::default() }
+        });
         route.version = self.version;
         change(route);
         if route.is_empty() {
             self.trie.remove(key);
             self.removed_filter_count += 1;
+            self.cost_bytes -= route_bytes(key);
         }
     }
 }

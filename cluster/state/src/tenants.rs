@@ -102,8 +102,11 @@ pub fn quota_name(quota: TenantQuota) -> &'static str {
         TenantQuota::RetainedMessages => "max_retained_messages",
         TenantQuota::RetainedBytes => "max_retained_bytes",
         TenantQuota::QueuedBytes => "max_queued_bytes",
-        // This one has no field: it follows from `events.max_stored`.
+        TenantQuota::PublishRate => "publish_rate",
+        // These have no field: they follow from `events.max_stored` and `node.max_memory`.
         TenantQuota::Events => "lifecycle_events",
+        TenantQuota::SessionMemory => "session_memory",
+        TenantQuota::RetainedMemory => "retained_memory",
     }
 }
 

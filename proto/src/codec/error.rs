@@ -69,6 +69,8 @@ pub enum DecodeError {
     InvalidConnAckFlags,
     #[error("{0} must have at least one entry")]
     EmptyList(PacketType),
+    #[error("a packet has more than {} topic filters", super::subscribe::MAX_FILTERS)]
+    TooManyFilters,
     #[error("a subscription has reserved option bits set")]
     ReservedSubscribeOptions,
     #[error("retain handling 3 does not exist")]
@@ -100,6 +102,7 @@ impl DecodeError {
             | DecodeError::InvalidRetainHandling
             | DecodeError::NoLocalOnShared
             | DecodeError::AuthenticationMethodMissing => ReasonCode::ProtocolError,
+            DecodeError::TooManyFilters => ReasonCode::QuotaExceeded,
             DecodeError::ReservedPacketType
             | DecodeError::AuthBeforeV5
             | DecodeError::ReservedHeaderFlags { .. }

@@ -10,6 +10,9 @@ use crate::packet::{PacketType, RetainHandling, Subscribe, SubscribeOptions, Uns
 use crate::properties::{SubscribeProperties, UnsubscribeProperties};
 use crate::topic::SHARE_PREFIX;
 
+/// The most filters in one packet, which is the highest `max_subscriptions`. Decoded, a short filter takes ten times its size.
+pub(super) const MAX_FILTERS: usize = 100_000;
+
 const NO_LOCAL_FLAG: u8 = 0x04;
 const RETAIN_AS_PUBLISHED_FLAG: u8 = 0x08;
 const RETAIN_HANDLING_SHIFT: u8 = 4;
@@ -19,7 +22,7 @@ pub(super) fn decode(reader: &mut PacketBodyReader, version: Version) -> Result<
     let properties = if version == Version::V5 { decode_properties(reader)? } else { SubscribeProperties::default() };
     let mut filters = Vec::new();
     while !reader.is_empty() {
-        let filter = reader.string()?;
+        let filter = read_filter(reader, filters.len())?;
         let options = decode_options(reader.u8()?, version)?;
         // [MQTT-3.8.3-4]
         if options.no_local && filter.starts_with(SHARE_PREFIX) {
@@ -31,6 +34,10 @@ pub(super) fn decode(reader: &mut PacketBodyReader, version: Version) -> Result<
         return Err(DecodeError::EmptyList(PacketType::Subscribe));
     }
     Ok(Subscribe { packet_id, filters, properties })
+}
+
+fn read_filter(reader: &mut PacketBodyReader, count_before: usize) -> Result<ByteString, DecodeError> {
+    if count_before < MAX_FILTERS { reader.string() } else { Err(DecodeError::TooManyFilters) }
 }
 
 fn decode_options(byte: u8, version: Version) -> Result<SubscribeOptions, DecodeError> {
@@ -80,7 +87,7 @@ pub(super) fn decode_unsubscribe(reader: &mut PacketBodyReader, version: Version
         if version == Version::V5 { decode_unsubscribe_properties(reader)? } else { UnsubscribeProperties::default() };
     let mut filters: Vec<ByteString> = Vec::new();
     while !reader.is_empty() {
-        filters.push(reader.string()?);
+        filters.push(read_filter(reader, filters.len())?);
     }
     if filters.is_empty() {
         return Err(DecodeError::EmptyList(PacketType::Unsubscribe));

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use bytestring::ByteString;
 
-use super::detach::detach;
+use super::aliases::InboundAliases;
 use crate::packet::{PacketId, Publish};
 use crate::reason::ReasonCode;
 
@@ -20,8 +20,8 @@ pub(super) struct InboundState {
     pending_acks: VecDeque<PendingAck>,
     /// The token of the first entry in `pending_acks`.
     first_token: u64,
-    /// The topic for each alias, starting with alias 1.
-    aliases: Vec<Option<ByteString>>,
+    /// Most clients set none.
+    aliases: Option<Box<InboundAliases>>,
 }
 
 /// How far the acknowledgement of an inbound QoS 2 publish has progressed.
@@ -164,7 +164,7 @@ impl InboundState {
 
     /// Checks that a publish has a topic or a known alias [MQTT 5.0 §3.3.2.3.4].
     fn check_alias(&self, publish: &Publish, maximum: u16) -> Result<(), ProtocolViolation> {
-        let is_known = |alias| matches!(self.aliases.get(usize::from(alias) - 1), Some(Some(_)));
+        let is_known = |alias| self.aliases.as_ref().is_some_and(|aliases| aliases.get(alias).is_some());
         match publish.properties.as_ref().and_then(|p| p.topic_alias) {
             None if publish.topic.is_empty() => Err(ProtocolViolation::MissingTopic),
             // [MQTT-3.3.2-8], [MQTT-3.3.2-9]
@@ -177,14 +177,16 @@ impl InboundState {
     /// Replaces a checked topic alias with its topic, or stores a new mapping.
     fn resolve_alias(&mut self, publish: &mut Publish) {
         let Some(alias) = publish.properties.as_ref().and_then(|p| p.topic_alias) else { return };
-        let index = usize::from(alias) - 1;
-        if self.aliases.len() <= index {
-            self.aliases.resize(index + 1, None);
+        let aliases = self.aliases.get_or_insert_default();
+        match aliases.get(alias) {
+            Some(topic) if publish.topic.is_empty() || *topic == publish.topic => publish.topic = topic.clone(),
+            Some(_) | None => aliases.set(alias, &publish.topic),
         }
-        match &self.aliases[index] {
-            Some(topic) if publish.topic.is_empty() => publish.topic = topic.clone(),
-            Some(_) | None => self.aliases[index] = Some(detach(&publish.topic)),
-        }
+    }
+
+    /// Returns the memory that unusually long topics with an alias take.
+    pub(super) fn excess_alias_bytes(&self) -> usize {
+        self.aliases.as_ref().map_or(0, |aliases| aliases.excess_bytes())
     }
 
     /// Removes the first pending acknowledgement if its reason code is known.

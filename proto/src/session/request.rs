@@ -70,6 +70,8 @@ const MAX_PENDING_REQUEST_BYTES: usize = 256 << 10;
 const MAX_MATCHED_FILTERS: usize = 32;
 /// What a filter or a user property takes besides its text.
 const ITEM_OVERHEAD_BYTES: usize = 64;
+/// A filter is in memory this often until its request is answered.
+const COPIES_PER_FILTER: usize = 3;
 
 const TOO_MANY_FILTERS_REASON: &str =
     "more subscriptions than the listener's max_subscriptions or max_subscription_bytes allows";
@@ -86,6 +88,11 @@ impl SubscriptionRequests {
             pending.requests.len() < max_requests && pending.size_bytes < MAX_PENDING_REQUEST_BYTES
         };
         self.0.as_deref().is_none_or(has_room)
+    }
+
+    /// Returns the memory of the requests, with the copies that the caller makes of their filters.
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |pending| COPIES_PER_FILTER * pending.size_bytes)
     }
 
     /// Returns the size of the messages that are held back for a SUBACK.

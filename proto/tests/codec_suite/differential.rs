@@ -81,6 +81,7 @@ fn is_unchecked_by_oracle(error: &DecodeError) -> bool {
         | DecodeError::InvalidPropertyValue(_)
         | DecodeError::InvalidConnAckFlags
         | DecodeError::EmptyList(_)
+        | DecodeError::TooManyFilters
         | DecodeError::ReservedSubscribeOptions
         | DecodeError::NoLocalOnShared
         | DecodeError::AuthenticationMethodMissing

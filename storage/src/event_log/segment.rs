@@ -223,6 +223,10 @@ impl EventSegmentFile {
         self.file.sync_all()
     }
 
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.end
+    }
+
     pub(super) fn path(&self) -> &Path {
         self.file.path()
     }

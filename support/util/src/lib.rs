@@ -2,10 +2,12 @@
 
 pub mod addresses;
 pub mod blocking;
+pub mod bucket;
 pub mod cache;
 pub mod clock;
 pub mod dns;
 pub mod future;
+pub mod long_work;
 pub mod net;
 pub mod open_files;
 pub mod percent;

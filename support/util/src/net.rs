@@ -2,7 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "this is the replacement")]
 
-mod blocked_output;
+mod kernel_buffer;
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -18,8 +18,8 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpSocket;
 
-use blocked_output::BlockedOutput;
-pub use blocked_output::blocked_output_bytes;
+use kernel_buffer::KernelBuffer;
+pub use kernel_buffer::kernel_buffer_bytes;
 
 /// The number of connections that the kernel queues until they are accepted.
 const LISTEN_BACKLOG: u32 = 4_096;
@@ -91,7 +91,8 @@ impl TcpListener {
 pub struct TcpStream {
     socket: Socket,
     received_bytes: u32,
-    blocked_output: BlockedOutput,
+    blocked_output: KernelBuffer,
+    unread_input: KernelBuffer,
 }
 
 enum Socket {
@@ -101,7 +102,12 @@ enum Socket {
 
 impl TcpStream {
     fn new(socket: Socket) -> Self {
-        TcpStream { socket, received_bytes: 0, blocked_output: BlockedOutput::default() }
+        TcpStream {
+            socket,
+            received_bytes: 0,
+            blocked_output: KernelBuffer::default(),
+            unread_input: KernelBuffer::default(),
+        }
     }
 
     /// Returns the kernel's socket, unless this one is simulated.
@@ -134,6 +140,26 @@ impl TcpStream {
     /// Keeps the kernel from holding much more than `max_bytes` that it cannot send yet.
     pub fn limit_unsent_bytes(&self, max_bytes: u32) -> io::Result<()> {
         self.system_socket().map_or(Ok(()), |stream| rollcall_platform::limit_unsent_bytes(stream.as_fd(), max_bytes))
+    }
+
+    /// Asks the kernel how much input waits, and adds that to [`kernel_buffer_bytes`] until the next call or
+    /// [`Self::forget_unread_input`].
+    pub fn count_unread_input(&self) -> usize {
+        let bytes = self.system_socket().and_then(|stream| rustix::io::ioctl_fionread(stream).ok());
+        self.unread_input.set(bytes.unwrap_or_default() as u32);
+        self.unread_input.get() as usize
+    }
+
+    #[inline]
+    pub fn forget_unread_input(&self) {
+        if self.unread_input.get() > 0 {
+            self.unread_input.set(0);
+        }
+    }
+
+    /// Sets how much input the kernel may hold. It no longer adapts that size by itself afterwards.
+    pub fn set_receive_buffer_bytes(&self, bytes: usize) -> io::Result<()> {
+        self.system_socket().map_or(Ok(()), |stream| SockRef::from(stream).set_recv_buffer_size(bytes))
     }
 
     /// Makes the connection fail once the peer has taken none of the pending output for `timeout`.

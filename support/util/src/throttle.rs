@@ -6,49 +6,17 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rollcall_proto::time::BootTime;
 
+use crate::bucket::{BucketRate, TokenBucket};
 use crate::clock::boottime;
-
-/// Allows `burst` lines at once, and then one per `interval`.
-#[derive(Debug, Clone, Copy)]
-pub struct LogRate {
-    pub burst: u32,
-    pub interval: Duration,
-}
-
-/// A leaky bucket: each line adds an interval to its level, which falls as time passes.
-#[derive(Debug, Default)]
-struct LineBucket {
-    level: Duration,
-    updated_at: BootTime,
-}
-
-impl LineBucket {
-    fn level_at(&self, now: BootTime) -> Duration {
-        self.level.saturating_sub(now.since(self.updated_at))
-    }
-
-    /// Counts a line if there is room for it, and returns whether there was.
-    fn try_add(&mut self, rate: LogRate, now: BootTime) -> bool {
-        let has_room = self.has_room(rate, now);
-        if has_room {
-            *self = LineBucket { level: self.level_at(now) + rate.interval, updated_at: now };
-        }
-        has_room
-    }
-
-    fn has_room(&self, rate: LogRate, now: BootTime) -> bool {
-        self.level_at(now) + rate.interval <= rate.interval * rate.burst
-    }
-}
 
 /// Limits a warning that repeats while one condition lasts.
 #[derive(Debug, Default)]
-pub struct LogThrottle(Mutex<LineBucket>);
+pub struct LogThrottle(Mutex<TokenBucket>);
 
 impl LogThrottle {
     /// Returns true at most once per `interval`.
     pub fn allows(&self, interval: Duration) -> bool {
-        self.0.lock().try_add(LogRate { burst: 1, interval }, boottime())
+        self.0.lock().try_take(1.0, BucketRate::one_per(interval, 1), boottime())
     }
 }
 
@@ -56,22 +24,22 @@ impl LogThrottle {
 /// a lower rate than all together, so that one cannot hide the lines about the others.
 #[derive(Debug)]
 pub struct LogLimiter<K> {
-    total_rate: LogRate,
-    key_rate: LogRate,
+    total_rate: BucketRate,
+    key_rate: BucketRate,
     state: Mutex<LimiterState<K>>,
 }
 
 #[derive(Debug)]
 struct LimiterState<K> {
-    total: LineBucket,
+    total: TokenBucket,
     /// Only a line that is written adds a key, so the total rate keeps this short.
-    keys: Vec<(K, LineBucket)>,
+    keys: Vec<(K, TokenBucket)>,
     suppressed_lines: u64,
 }
 
 impl<K> LogLimiter<K> {
-    pub fn new(total_rate: LogRate, key_rate: LogRate) -> Self {
-        let state = LimiterState { total: LineBucket::default(), keys: Vec::new(), suppressed_lines: 0 };
+    pub fn new(total_rate: BucketRate, key_rate: BucketRate) -> Self {
+        let state = LimiterState { total: TokenBucket::default(), keys: Vec::new(), suppressed_lines: 0 };
         LogLimiter { total_rate, key_rate, state: Mutex::new(state) }
     }
 
@@ -83,13 +51,14 @@ impl<K> LogLimiter<K> {
         Q: ToOwned<Owned = K> + PartialEq + ?Sized,
     {
         let state = &mut *self.state.lock();
-        if state.total.has_room(self.total_rate, now) {
-            state.keys.retain(|(_, bucket)| !bucket.level_at(now).is_zero());
+        if state.total.has(1.0, self.total_rate, now) {
+            state.keys.retain(|(_, bucket)| bucket.spent(self.key_rate, now) > 0.0);
             let index = state.keys.iter().position(|(known, _)| known.borrow() == key).unwrap_or_else(|| {
-                state.keys.push((key.to_owned(), LineBucket::default()));
+                state.keys.push((key.to_owned(), TokenBucket::default()));
                 state.keys.len() - 1
             });
-            if state.keys[index].1.try_add(self.key_rate, now) && state.total.try_add(self.total_rate, now) {
+            if state.keys[index].1.try_take(1.0, self.key_rate, now) && state.total.try_take(1.0, self.total_rate, now)
+            {
                 return Some(std::mem::take(&mut state.suppressed_lines));
             }
         }
@@ -105,7 +74,7 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     fn limiter() -> LogLimiter<String> {
-        LogLimiter::new(LogRate { burst: 10, interval: MINUTE / 10 }, LogRate { burst: 1, interval: MINUTE })
+        LogLimiter::new(BucketRate::one_per(MINUTE / 10, 10), BucketRate::one_per(MINUTE, 1))
     }
 
     #[test]

@@ -16,6 +16,7 @@ use std::sync::{Arc, LazyLock};
 use parking_lot::Mutex;
 use rollcall_config as config;
 use rollcall_util::blocking::spawn_blocking;
+use rollcall_util::bucket::BucketRate;
 use rollcall_util::cache::{LruCache, lru_cache};
 use rollcall_util::clock::boottime;
 use sha2::{Digest as _, Sha256};
@@ -23,7 +24,7 @@ use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 use super::hashing_queue::{HashingPermit, HashingQueue};
-use crate::buckets::{BucketRate, RateSource as _, SourceRateLimiter};
+use crate::buckets::{RateSource as _, SourceRateLimiter};
 use crate::{Account, Refusal, hash};
 
 /// The capacity of the cache of right passwords.
@@ -91,7 +92,7 @@ impl PasswordVerifier {
         let processors = std::thread::available_parallelism().map_or(1, NonZero::get);
         // Further logins wait in the queue, which serves the newest first under overload.
         let permits = processors.div_ceil(2).min((max_hashing_mib / hash::memory_mib(None)).max(1) as usize);
-        let rate = BucketRate { burst: config.failed_login_burst, per_second: config.failed_login_rate };
+        let rate = BucketRate::new(config.failed_login_burst, config.failed_login_rate);
         PasswordVerifier {
             cache_secret: rand::random(),
             right: Mutex::new(lru_cache(MAX_RIGHT_PASSWORDS)),

@@ -23,11 +23,11 @@ use rollcall_api::sessions::ImportSummary;
 use rollcall_cluster::{Cluster, OperationError};
 use rollcall_core::router::Router;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use crate::deferred::Deferred;
-use crate::extract::{ApiJson, deserialize_naming_field};
+use crate::extract::{ApiJson, parse_naming_field};
 use crate::paging;
 use crate::problem::Problem;
 use crate::registry::{encode_entry, validate_entry_name, write_entry};
@@ -108,7 +108,7 @@ pub async fn import_data_from_other_broker(
     State(cluster): State<Deferred<Cluster>>,
     State(router): State<Deferred<Arc<Router>>>,
     State(settings): State<Arc<ApiSettings>>,
-    ApiJson(body): ApiJson<Value>,
+    ApiJson(body): ApiJson<Box<RawValue>>,
 ) -> Result<Json<ImportSummary>, Problem> {
     // Spawn a task, so that an HTTP client that disconnects cannot leave a session half imported.
     let importing =
@@ -120,11 +120,11 @@ async fn validate_and_import_items(
     cluster: &Cluster,
     router: &Arc<Router>,
     settings: &ApiSettings,
-    body: Value,
+    body: Box<RawValue>,
 ) -> Result<ImportSummary, Problem> {
     cluster.lifecycle().readiness().map_err(Problem::not_ready)?;
-    let request_digest = BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, body.to_string().as_bytes()));
-    let ImportRequest { items } = deserialize_naming_field(body).map_err(Problem::invalid)?;
+    let request_digest = BASE64_URL_SAFE_NO_PAD.encode(digest(&SHA256, body.get().as_bytes()));
+    let ImportRequest { items } = parse_naming_field(body).await?;
     if items.len() > paging::MAX_PAGE_SIZE {
         return Err(Problem::invalid(format!("items: send at most {} of them", paging::MAX_PAGE_SIZE)));
     }
@@ -181,6 +181,7 @@ impl ImportRequestItem {
             Self::Retained(message) => {
                 return Ok(stored_message::store_retained_if_absent(
                     cluster,
+                    router.clone(),
                     message.into_delivery(settings.max_message_bytes)?,
                 )
                 .boxed());

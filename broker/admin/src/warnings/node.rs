@@ -7,7 +7,9 @@ use std::time::Duration;
 use rollcall_access::AuthenticationOutage;
 use rollcall_api::warnings::WarningKind;
 use rollcall_cluster::forward::LINK_STALL_THRESHOLD;
-use rollcall_cluster::{Cluster, MAX_REPLICA_LAG, MemoryPressure, NodeFailure, NotReadyReason, SECOND_CLUSTER_ADVICE};
+use rollcall_cluster::{
+    Cluster, MAX_REPLICA_LAG, MemoryPressure, NodeFailure, NotReadyReason, SECOND_CLUSTER_ADVICE, StateUse,
+};
 use rollcall_config::Config;
 use rollcall_core::listener::transport::tls::TlsIdentity;
 use rollcall_telemetry::totals::parse_series;
@@ -19,6 +21,8 @@ use super::warning::{ClusterWarning, is_near_limit, wall_ms_ago};
 use super::{presence, settings};
 use crate::registry::policy_warnings::{name_spelling_warning, unbound_rows_warning};
 
+/// Health warns from this use of the state budget.
+const STATE_WARNING_PERCENT: u64 = 60;
 /// For how long repaired damage is reported.
 pub(super) const REPAIR_WARNING_DURATION: Duration = Duration::from_secs(60 * 60);
 /// The largest difference between two wall clocks that needs no attention.
@@ -49,6 +53,7 @@ pub(super) fn collect_node_warnings(sources: &WarningSources, cluster: &Cluster)
         warnings.push(ClusterWarning::new(WarningKind::DiskLow, text));
     }
     warnings.extend(memory_warning(cluster.memory().pressure()));
+    warnings.extend(state_warning(cluster.state_use()));
     warnings.extend(presence::lost_history_warning(cluster));
     warnings.extend_from_slice(&sources.findings.load().about_node);
     warnings.extend_from_slice(&sources.config_warnings.load());
@@ -66,6 +71,18 @@ fn not_ready_warning(reason: NotReadyReason) -> Option<ClusterWarning> {
         NotReadyReason::Draining => return None,
     };
     Some(ClusterWarning::new(about, reason.to_string()))
+}
+
+fn state_warning(StateUse { used_bytes, budget_bytes }: StateUse) -> Option<ClusterWarning> {
+    let percent = used_bytes * 100 / budget_bytes.max(1);
+    (percent >= STATE_WARNING_PERCENT).then(|| {
+        let text = format!(
+            "sessions, subscriptions and retained topics take {percent} % of the state budget of {} MiB; \
+             from 80 % new ones are refused (node.max_memory)",
+            budget_bytes >> 20
+        );
+        ClusterWarning::new(WarningKind::StateFilling, text)
+    })
 }
 
 fn memory_warning(pressure: MemoryPressure) -> Option<ClusterWarning> {

@@ -94,8 +94,8 @@ fn invalid_parameter(name: &str, reason: impl ToString) -> HttpPublishError {
 /// Serves an HTTP connection until the client closes it.
 pub async fn serve(connection: NewConnection<Box<dyn LayeredStream>>) {
     let NewConnection { listener, connection_number: connection_id, established, handshake_permit } = connection;
-    let AcceptedConnection { transport, peername, accepted_at, certificate, .. } = established;
-    let quota = Mutex::new(RateQuota::new(&listener.publish_rates.load().per_client, accepted_at));
+    let AcceptedConnection { transport, peername, certificate, .. } = established;
+    let quota = Mutex::new(RateQuota::new(&listener.publish_rates.load().per_client));
     let body_limit = DefaultBodyLimit::max(listener.session_config.max_packet_bytes as usize);
     let publisher = Arc::new(HttpPublisher {
         listener,

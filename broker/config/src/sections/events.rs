@@ -12,10 +12,12 @@ use crate::value_type::{ValueType, choice, duration, integer, size};
 config_section! {
     /// The `[events]` section: how lifecycle events are stored and formatted, and the rate limit on refusal events.
     pub struct EventsSection {
-        /// Maximum events that each node keeps on disk.
+        /// Maximum events that each node keeps on disk. It keeps fewer if they take more than 4KiB on average, or a
+        /// quarter of the disk.
         #[config(integer(1_000, 1_000_000_000), default = "1000000")]
         pub max_stored: u64,
-        /// The number of recent events also kept in memory, so that event streams need no disk access.
+        /// The number of recent events also kept in memory, so that event streams need no disk access. They may take
+        /// 2KiB on average.
         #[config(integer(1, 100_000_000), default = "2000")]
         pub cache_size: usize,
         /// Whether an event's `node` is the node's advertised MQTT address or its name.

@@ -1,6 +1,7 @@
 //! Why a message was dropped, and what an operator can change about it.
 
 use metrics::Counter;
+use rollcall_cluster::ReachedLimit;
 use rollcall_state::inbox::Inbox;
 use rollcall_telemetry::meters::DropCounters;
 use serde::{Deserialize, Serialize};
@@ -64,6 +65,16 @@ pub enum DropCause {
 }
 
 impl DropCause {
+    /// Returns how a publish that a limit has refused is counted. A shard counts those that its own queues refuse.
+    pub fn of_refusal(limit: ReachedLimit) -> Option<Self> {
+        match limit {
+            ReachedLimit::Disk => Some(DropCause::DiskLow),
+            ReachedLimit::Retained | ReachedLimit::State => Some(DropCause::RetainedFull),
+            ReachedLimit::Tenant(_) => Some(DropCause::TenantQuota),
+            ReachedLimit::Delayed | ReachedLimit::GroupQueue | ReachedLimit::PacketEvents => None,
+        }
+    }
+
     /// Returns the `reason` label of `rollcall_messages_dropped_total`.
     pub fn reason(self) -> &'static str {
         match self {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use rollcall_util::bucket::BucketRate;
 use rollcall_util::clock::boottime;
-use rollcall_util::throttle::{LogLimiter, LogRate};
+use rollcall_util::throttle::LogLimiter;
 
-const NODE_RATE: LogRate = LogRate { burst: 10, interval: Duration::from_secs(6) };
-const CLIENT_RATE: LogRate = LogRate { burst: 1, interval: Duration::from_secs(60) };
+const NODE_RATE: BucketRate = BucketRate::one_per(Duration::from_secs(6), 10);
+const CLIENT_RATE: BucketRate = BucketRate::one_per(Duration::from_secs(60), 1);
 
 /// Limits one kind of line to one a minute for each client id, and ten a minute for the node.
 pub(crate) struct ClientLogLimiter(LogLimiter<String>);

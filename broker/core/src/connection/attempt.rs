@@ -54,7 +54,7 @@ impl PendingConnect {
     pub(super) fn read_ahead(&mut self, framed: &mut FramedTransport) {
         while self.may_read_ahead(framed) {
             let buffered_before = framed.buffered_input_bytes();
-            if framed.read().is_err() {
+            if framed.read(MAX_READ_AHEAD_BYTES).is_err() {
                 self.on_stream_ended(framed);
             } else if framed.buffered_input_bytes() == buffered_before {
                 break;

@@ -11,8 +11,10 @@ use super::framed::EndOfStream;
 
 /// Reading stops when this many items wait.
 const MAX_BACKLOG_ITEMS: usize = 256;
-/// Reading stops when the waiting packets take this many bytes.
+/// Reading stops when the waiting packets take this many bytes, or fewer if the node has no memory to spare.
 const MAX_BACKLOG_BYTES: usize = 1 << 20;
+/// What a decoded filter takes besides its text, in a list that may be half empty.
+const DECODED_FILTER_BYTES: usize = 80;
 /// How often a backlog that is full or has the end of the stream is checked for progress.
 pub(super) const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -60,10 +62,13 @@ impl ClientInput {
     }
 
     fn size_bytes(&self) -> usize {
-        match self {
-            Self::Packet(packet) => encoded_len(packet, Version::V5).unwrap_or_default(),
-            Self::Oversized(_) | Self::Malformed(_) | Self::EndOfStream(_) => 0,
-        }
+        let Self::Packet(packet) = self else { return 0 };
+        let filter_count = match packet {
+            Packet::Subscribe(subscribe) => subscribe.filters.len(),
+            Packet::Unsubscribe(unsubscribe) => unsubscribe.filters.len(),
+            _ => 0,
+        };
+        encoded_len(packet, Version::V5).unwrap_or_default() + filter_count * DECODED_FILTER_BYTES
     }
 }
 
@@ -76,6 +81,8 @@ struct WaitingInput {
     /// Each item with the time at which it stops waiting for answers, if it ever does.
     items: VecDeque<(ClientInput, Option<BootTime>)>,
     size_bytes: usize,
+    /// What the node could spare when the last item was added.
+    max_bytes: usize,
     /// Whether the last item of the stream has passed its deadline.
     is_close_overdue: bool,
     /// No item has an earlier deadline than this.
@@ -94,7 +101,7 @@ impl WaitingInput {
     }
 
     fn is_full(&self) -> bool {
-        self.items.len() >= MAX_BACKLOG_ITEMS || self.size_bytes >= MAX_BACKLOG_BYTES || self.has_end()
+        self.items.len() >= MAX_BACKLOG_ITEMS || self.size_bytes > self.max_bytes || self.has_end()
     }
 
     fn has_end(&self) -> bool {
@@ -129,10 +136,11 @@ impl InputBacklog {
         self.0.as_ref().is_some_and(|waiting| waiting.is_close_overdue)
     }
 
-    /// Appends an item, which stops waiting for answers after `max_wait`.
-    pub(super) fn push(&mut self, input: ClientInput, max_wait: Option<Duration>, now: BootTime) {
+    /// Appends an item, which stops waiting for answers after `max_wait`. The backlog is full beyond `max_bytes`.
+    pub(super) fn push(&mut self, input: ClientInput, max_wait: Option<Duration>, max_bytes: usize, now: BootTime) {
         let deadline = max_wait.map(|max_wait| now + max_wait);
         let waiting = self.0.get_or_insert_default();
+        waiting.max_bytes = max_bytes.min(MAX_BACKLOG_BYTES);
         waiting.size_bytes += input.size_bytes();
         waiting.items.push_back((input, deadline));
         waiting.next_deadline = waiting.next_deadline.into_iter().chain(deadline).min();
@@ -238,9 +246,9 @@ mod tests {
     #[test]
     fn stall_is_counted_in_checks_while_reading_is_stopped() {
         let mut backlog = InputBacklog::default();
-        backlog.push(ClientInput::Packet(Packet::PingReq), None, at(0));
+        backlog.push(ClientInput::Packet(Packet::PingReq), None, usize::MAX, at(0));
         assert_eq!(backlog.next_deadline(), None);
-        backlog.push(ClientInput::EndOfStream(EndOfStream::SocketClosed), None, at(0));
+        backlog.push(ClientInput::EndOfStream(EndOfStream::SocketClosed), None, usize::MAX, at(0));
         let mut stalled_secs = |ms| backlog.poll_stall(at(ms)).map(|stalled_for| stalled_for.as_secs());
         assert_eq!([999, 1_000, 60_000].map(&mut stalled_secs), [None, Some(1), Some(2)]);
         backlog.pop();
@@ -252,10 +260,10 @@ mod tests {
         let after = |ms| Some(Duration::from_millis(ms));
         let disconnect = Box::new(Disconnect { reason: ReasonCode::Success, properties: Default::default() });
         let mut backlog = InputBacklog::default();
-        backlog.push(ClientInput::Packet(Packet::PingReq), after(10), at(0));
-        backlog.push(ClientInput::Packet(Packet::PingReq), after(30), at(0));
+        backlog.push(ClientInput::Packet(Packet::PingReq), after(10), usize::MAX, at(0));
+        backlog.push(ClientInput::Packet(Packet::PingReq), after(30), usize::MAX, at(0));
         assert!(!backlog.is_full());
-        backlog.push(ClientInput::Packet(Packet::Disconnect(disconnect)), after(20), at(0));
+        backlog.push(ClientInput::Packet(Packet::Disconnect(disconnect)), after(20), usize::MAX, at(0));
         assert!(backlog.is_full());
         assert_eq!((backlog.expire(at(10)), backlog.is_close_overdue()), (1, false));
         assert_eq!((backlog.expire(at(20)), backlog.is_close_overdue()), (0, true));
@@ -266,7 +274,8 @@ mod tests {
     #[test]
     fn reading_stops_at_the_limit_and_resumes_below_it() {
         let mut backlog = InputBacklog::default();
-        (0..MAX_BACKLOG_ITEMS).for_each(|_| backlog.push(ClientInput::Packet(Packet::PingReq), None, at(0)));
+        (0..MAX_BACKLOG_ITEMS)
+            .for_each(|_| backlog.push(ClientInput::Packet(Packet::PingReq), None, usize::MAX, at(0)));
         assert!(backlog.is_full());
         assert!(backlog.pop().is_some() && !backlog.is_full());
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytestring::ByteString;
 use rollcall_access::PeerCertificate;
+use rollcall_cluster::ReachedLimit;
 use rollcall_cluster::SubscriptionLimits;
 use rollcall_proto::message::Delivery;
 use rollcall_proto::packet::QoS;
@@ -16,6 +17,7 @@ use rollcall_proto::topic::TopicName;
 use rollcall_proto::topic::TopicNameBuf;
 use rollcall_schema::ids::Epoch;
 use rollcall_state::roster::presence::PresenceGroupCandidate;
+use rollcall_state::tenants::describe_refusal;
 
 use super::ListenerContext;
 use super::accounting::{ConnectionAccounting, cause_of_session_drop};
@@ -219,6 +221,14 @@ impl ClientState {
             let by_size = 100 * self.session.queued_bytes() / limits.max_queued_bytes.max(1);
             self.mailbox.set_session_queue_len(queued as u32, by_count.max(by_size).min(100) as u8);
         }
+    }
+
+    /// Counts a refusal by a quota of `tenant`, and returns the reason string for any limit.
+    pub(super) fn report_refusal(&self, tenant: Option<&str>, limit: ReachedLimit) -> ByteString {
+        let ReachedLimit::Tenant(quota) = limit else { return limit.to_string().into() };
+        let tenant = tenant.unwrap_or_default();
+        self.listener.router.count_quota_refusal(tenant, quota);
+        describe_refusal(tenant, quota).into()
     }
 }
 

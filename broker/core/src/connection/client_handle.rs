@@ -112,6 +112,7 @@ impl AutomaticSubscriptions {
             match subscribing.await {
                 Ok(SubscribeOutcome::Accepted { .. }) | Err(ClusterError::Superseded) => return,
                 Ok(SubscribeOutcome::LimitExceeded) => return log_limit_reached(client_id, self.limits),
+                Err(ClusterError::Refused(_)) => break,
                 Err(error) => tracing::debug!(%error, "automatic subscribe attempt failed"),
             }
         }

@@ -10,7 +10,7 @@ use bytestring::ByteString;
 use futures_util::FutureExt as _;
 use rollcall_access::TenantError;
 use rollcall_access::{AccessRequest, EnhancedAuthStep, LoginError, NameProof, Proof, Refusal, VerifiedLogin};
-use rollcall_cluster::EventCause;
+use rollcall_cluster::ReachedLimit;
 use rollcall_cluster::{ClaimOutcome, ClusterError, GrantedInbox, InboxGrant, InboxReader, NotReadyReason};
 use rollcall_proto::client_id::{ClientId, ClientIdBuf};
 use rollcall_proto::message::Message;
@@ -21,10 +21,8 @@ use rollcall_proto::tenant::Tenant;
 use rollcall_proto::time::BootTime;
 use rollcall_proto::topic::TopicNameBuf;
 use rollcall_schema::ids::Seq;
-use rollcall_schema::roster::TenantQuota;
 use rollcall_schema::roster::{self, Claim};
 use rollcall_state::message::to_body;
-use rollcall_state::tenants::describe_refusal;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, timeout};
 
@@ -262,13 +260,6 @@ impl Connection {
         pending.is_claiming = true;
         let attempt = pending.attempt.clone();
         let name_proof = pending.name_proof;
-        let has_no_room = |tenant| !self.client.listener.cluster.try_charge_events(tenant, EventCause::Connect);
-        if self.client.session.tenant().is_some_and(has_no_room) {
-            return self
-                .client
-                .requests
-                .push(ready(ConnectionResponse::Claimed(Err(ClusterError::TenantQuota(TenantQuota::Events)))));
-        }
         if request.username.is_some() && !self.client.authorization.is_proven() {
             self.client.mailbox.mark_username_unproven();
         }
@@ -309,6 +300,11 @@ impl Connection {
             is_checked_for_tenants: self.client.authorization.knows_tenants,
             ..Claim::default()
         };
+        if let Some(tenant) = self.client.session.tenant()
+            && let Err(limit) = self.client.listener.cluster.charge_connect(tenant, &claim)
+        {
+            return self.client.requests.push(ready(ConnectionResponse::Claimed(Err(limit.into()))));
+        }
         let claiming = self.client.listener.cluster.sessions().claim_for_attempt(claim, attempt);
         if inherited.is_none() && automatic.is_none() {
             return self.client.requests.push(claiming.map(ConnectionResponse::Claimed));
@@ -370,18 +366,18 @@ impl Connection {
                 };
                 self.client.session.refuse_connection(reason, code, None);
             }
-            Err(ClusterError::TenantQuota(quota)) => {
-                let tenant = self.client.session.tenant().map_or("", Tenant::name);
-                self.client.listener.router.count_quota_refusal(tenant, quota);
-                self.client.session.refuse_connection_over_quota(describe_refusal(tenant, quota).into());
+            Err(ClusterError::Refused(ReachedLimit::Disk)) => {
+                let reason = DisconnectReason::ServerInternalError;
+                self.client.session.refuse_connection(reason, ReasonCode::QuotaExceeded, None);
+            }
+            Err(ClusterError::Refused(limit)) => {
+                let reason = self.client.report_refusal(self.client.session.tenant().map(Tenant::name), limit);
+                self.client.session.refuse_connection_over_quota(reason);
             }
             Err(error) => {
                 tracing::debug!(%error, "refused connection: failed to claim session");
-                let code = match error {
-                    ClusterError::DiskFull => ReasonCode::QuotaExceeded,
-                    _ => ReasonCode::ServerUnavailable,
-                };
-                self.client.session.refuse_connection(DisconnectReason::ServerInternalError, code, None);
+                let reason = DisconnectReason::ServerInternalError;
+                self.client.session.refuse_connection(reason, ReasonCode::ServerUnavailable, None);
             }
         }
         if let Some(at) = self.connect_state.as_mut().and_then(|state| state.connect_received_at.take()) {

@@ -35,6 +35,19 @@ const LARGE_PAYLOAD_ALLOWANCE_BYTES: usize = 4 << 20;
 const MAX_UNSENT_REPLY_BYTES: usize = 1 << 20;
 /// The maximum number of reads when searching the remaining input for a DISCONNECT.
 const MAX_FINAL_READS: usize = 128;
+/// The kernel's receive buffer for a client that waits while memory is short, and afterwards. Linux doubles both.
+const REDUCED_RECEIVE_BUFFER_BYTES: usize = 16 << 10;
+const RESTORED_RECEIVE_BUFFER_BYTES: usize = 1 << 20;
+
+/// What the kernel may hold of a client's input.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum UnreadInput {
+    /// The client is being read, so little waits.
+    Uncounted,
+    Counted,
+    /// It is counted, and the receive buffer has been made small.
+    Reduced,
+}
 
 /// How a client's stream ended when there was no DISCONNECT: with its transport's closing handshake, or without one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,6 +88,7 @@ pub(super) struct FramedTransport {
     /// Bytes of packets other than PUBLISH that were written since `output` was last empty.
     unsent_reply_bytes: u32,
     write_state: WriteState,
+    unread_input: UnreadInput,
     uncounted: UncountedTraffic,
     pub(super) recorder: PacketRecorder,
 }
@@ -95,6 +109,7 @@ impl FramedTransport {
             has_large_payload: false,
             unsent_reply_bytes: 0,
             write_state: WriteState::Normal,
+            unread_input: UnreadInput::Uncounted,
             uncounted: UncountedTraffic::default(),
             recorder: PacketRecorder::default(),
         }
@@ -145,6 +160,46 @@ impl FramedTransport {
         self.input.len() + self.output.len()
     }
 
+    pub(super) fn counts_unread_input(&self) -> bool {
+        self.unread_input != UnreadInput::Uncounted
+    }
+
+    /// Returns how much input waits in the kernel, which counts towards the node's memory from now on. If that is more
+    /// than `spare_bytes`, the kernel takes less in future.
+    pub(super) fn count_unread_input(&mut self, spare_bytes: usize) -> usize {
+        let bytes = self.transport.socket().count_unread_input();
+        if self.unread_input != UnreadInput::Reduced {
+            self.unread_input = UnreadInput::Counted;
+            if bytes > spare_bytes.max(REDUCED_RECEIVE_BUFFER_BYTES) && spare_bytes < MAX_READ_BYTES as usize {
+                self.unread_input = UnreadInput::Reduced;
+                self.set_receive_buffer_bytes(REDUCED_RECEIVE_BUFFER_BYTES);
+            }
+        }
+        bytes
+    }
+
+    #[inline]
+    pub(super) fn forget_unread_input(&mut self) {
+        match std::mem::replace(&mut self.unread_input, UnreadInput::Uncounted) {
+            UnreadInput::Uncounted => return,
+            UnreadInput::Counted => {}
+            UnreadInput::Reduced => self.set_receive_buffer_bytes(RESTORED_RECEIVE_BUFFER_BYTES),
+        }
+        self.transport.socket().forget_unread_input();
+    }
+
+    fn set_receive_buffer_bytes(&self, bytes: usize) {
+        if let Err(error) = self.transport.socket().set_receive_buffer_bytes(bytes) {
+            tracing::debug!(%error, "failed to set SO_RCVBUF");
+        }
+    }
+
+    /// Returns whether a large packet other than a PUBLISH is arriving. Its many items take long to handle.
+    pub(super) fn expects_long_request(&self) -> bool {
+        const PUBLISH_TYPE: u8 = 3;
+        self.input.len() >= MAX_READ_BYTES as usize && self.input[0] >> 4 != PUBLISH_TYPE
+    }
+
     /// Returns the full size of the packet that is arriving, or 0 if complete ones may precede it.
     pub(super) fn incomplete_packet_bytes(&self) -> usize {
         self.decoder.peek_len(&self.input).filter(|_| !self.has_undecoded).unwrap_or_default()
@@ -182,12 +237,16 @@ impl FramedTransport {
         self.transport.poll_ready(cx, reading, &self.output)
     }
 
-    /// Reads once from the transport, without blocking.
+    /// Reads once from the transport, without blocking: about `max_bytes` at most, or the rest of a larger packet.
     ///
     /// # Errors
     /// Returns how the stream ended, if it has.
-    pub(super) fn read(&mut self) -> Result<(), EndOfStream> {
-        match self.transport.try_read(&mut self.input, self.next_read_bytes as usize) {
+    pub(super) fn read(&mut self, max_bytes: usize) -> Result<(), EndOfStream> {
+        let mut bytes = self.next_read_bytes as usize;
+        if bytes > max_bytes {
+            bytes = bytes.min(max_bytes.max(self.incomplete_packet_bytes().saturating_sub(self.input.len())));
+        }
+        match self.transport.try_read(&mut self.input, bytes) {
             Ok(0) if self.transport.is_closed_gracefully() => Err(EndOfStream::GracefulClose),
             Ok(0) => Err(EndOfStream::SocketClosed),
             Ok(read) => {
@@ -435,7 +494,7 @@ mod tests {
         // A PUBLISH of 200 bytes with a one-letter topic, whose payload looks like a series of DISCONNECTs.
         client.write_all(&[b"\x30\xc8\x01\x00\x01t".as_slice(), &[0xE0, 0x00].repeat(40)].concat()).await.unwrap();
         poll_fn(|cx| framed.poll_ready(cx, true)).await;
-        framed.read().unwrap();
+        framed.read(usize::MAX).unwrap();
         assert!(matches!(framed.decode(), Ok(Some(Packet::Connect(_)))));
         assert!(matches!(framed.decode(), Err(DecodeError::PacketTooLarge { .. })));
         assert!(framed.skip_oversized().unwrap().is_some());

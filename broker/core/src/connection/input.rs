@@ -23,6 +23,9 @@ use crate::accounting::drop_cause::DropCause;
 /// The maximum number of packets handled in one turn. Output is flushed between turns, so a flood of input cannot delay
 /// responses indefinitely.
 const MAX_PACKETS_PER_TURN: usize = 256;
+/// A turn also ends after this time, which is checked whenever this many packets have been handled.
+const MAX_TURN_TIME: Duration = Duration::from_millis(5);
+const PACKETS_PER_TIME_CHECK: usize = 16;
 /// A PINGRESP overtakes earlier answers after this fraction (1/N) of the keep alive. Some clients give up after half.
 const PING_WAIT_DIVISOR: u32 = 3;
 /// How long a PINGREQ waits instead if the client has no keep alive.
@@ -41,7 +44,8 @@ impl Connection {
             return;
         }
         let buffered_before = self.framed.buffered_input_bytes();
-        match self.framed.read() {
+        self.has_long_work = self.framed.expects_long_request();
+        match self.framed.read(self.client.listener.memory.max_waiting_input_bytes()) {
             Err(end) => self.on_end_of_stream(end),
             Ok(()) if self.framed.has_undecoded() => {
                 self.pace_input(self.framed.buffered_input_bytes() - buffered_before)
@@ -85,7 +89,11 @@ impl Connection {
             self.client.mailbox.set_last_input_at(now);
         }
         let mut has_queued_subscribes = false;
-        for _ in 0..MAX_PACKETS_PER_TURN {
+        for count in 1..=MAX_PACKETS_PER_TURN {
+            if count % PACKETS_PER_TIME_CHECK == 0 && boottime().since(now) >= MAX_TURN_TIME {
+                self.has_long_work = true;
+                break;
+            }
             let input = if self.may_pop_backlog() { self.backlog.pop() } else { self.decode_input(now) };
             let Some(input) = input else {
                 if self.framed.has_undecoded() && self.may_read() {
@@ -159,7 +167,7 @@ impl Connection {
             || self.keep_alive().map_or(MAX_PING_WAIT_WITHOUT_KEEP_ALIVE, |keep_alive| keep_alive / PING_WAIT_DIVISOR);
         let max_wait = if input.is_last() { Some(MAX_CLOSE_WAIT) } else { input.is_ping().then(max_ping_wait) };
         let was_stopped = self.backlog.awaits_stall_check();
-        self.backlog.push(input, max_wait, now);
+        self.backlog.push(input, max_wait, self.client.listener.memory.max_waiting_input_bytes(), now);
         // Behind a full backlog, only the socket shows the end. Asking it costs a system call, so not for every packet.
         if self.backlog.has_end() || (!was_stopped && self.backlog.is_full() && self.framed.has_peer_closed()) {
             self.backlog.record_end(now);
@@ -293,7 +301,7 @@ impl Connection {
 
     /// Returns whether no backpressure applies to the client.
     fn accepts_input(&self) -> bool {
-        !self.publishes.queue.blocks_input()
+        !self.publishes.queue.blocks_input(&self.client.listener.memory)
             && !self.publishes.queue.is_rate_limited()
             && self.client.session.accepts_packets()
             && !self.framed.has_too_many_unsent_replies()

@@ -16,17 +16,15 @@ const ADMISSION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const REDUCED_WRITE_BUFFER_BYTES: usize = 16 << 10;
 /// Raises `session.write_buffer` while memory is plentiful. It is what Linux would hold for a socket without
 /// `TCP_NOTSENT_LOWAT`, so that a subscriber who pauses during a burst loses nothing by that option.
-const MAX_BURST_BYTES: u64 = 4 << 20;
-/// The allowance ends when the buffers of all clients take this fraction (1/n) of the memory limit.
-const BURST_MEMORY_DIVISOR: u64 = 8;
-/// One client's allowance is at most this fraction (1/n) of what is left of that, so that stalled ones leave some to others.
-const BURST_SHARE_DIVISOR: u64 = 8;
+const MAX_BURST_BYTES: usize = 4 << 20;
 
 impl Connection {
     /// Reports the size of the buffers that outlast this turn, and closes the connection if the node cannot afford them.
     #[inline]
     pub(super) fn report_buffers(&mut self) {
         let bytes = self.framed.buffered_bytes()
+            + self.count_unread_input()
+            + self.client.session.input_bytes()
             + self.client.session.queued_bytes()
             + self.backlog.size_bytes()
             + self.publishes.queue.size_bytes();
@@ -39,6 +37,18 @@ impl Connection {
         if has_grown && bytes > MAX_BYTES_WHEN_EXHAUSTED && governor.must_close_largest() {
             self.close_for_memory();
         }
+    }
+
+    /// Returns how much input the kernel holds because the client is not read, and keeps that small if memory is short.
+    #[inline]
+    fn count_unread_input(&mut self) -> usize {
+        let is_held = self.backlog.is_full() || self.is_input_paced();
+        // Between two reads into a full backlog, the client is still held.
+        if is_held || (self.framed.counts_unread_input() && !self.backlog.is_empty()) {
+            return self.framed.count_unread_input(self.client.listener.memory.spare_bytes());
+        }
+        self.framed.forget_unread_input();
+        0
     }
 
     /// Returns whether the packet that is arriving may be read further, and pauses the client if not.
@@ -89,11 +99,7 @@ impl Connection {
         if self.has_reported_buffers && budget.limits_client_buffers() {
             return listener.write_buffer_bytes.min(REDUCED_WRITE_BUFFER_BYTES);
         }
-        if budget.pressure() > MemoryPressure::Normal {
-            return listener.write_buffer_bytes;
-        }
-        let unused = (budget.max_bytes() / BURST_MEMORY_DIVISOR).saturating_sub(budget.client_buffer_bytes());
-        listener.write_buffer_bytes + (unused / BURST_SHARE_DIVISOR).min(MAX_BURST_BYTES) as usize
+        listener.write_buffer_bytes + listener.memory.spare_bytes().min(MAX_BURST_BYTES)
     }
 
     /// Pauses the client after a read of `bytes`, if it sends much while memory is short.

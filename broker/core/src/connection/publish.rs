@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rollcall_access::AccessRequest;
-use rollcall_cluster::StoragePriority;
-use rollcall_cluster::{ClusterError, StorageBackpressure};
+use rollcall_cluster::{ClusterError, MessageOrigin, NotAdmitted, ReachedLimit, SpillAllowance, WaitCause};
 use rollcall_config::LowSpaceAction;
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Message;
@@ -15,7 +14,6 @@ use rollcall_proto::packet::{PacketId, QoS, Version};
 use rollcall_proto::reason::ReasonCode;
 use rollcall_proto::tenant;
 use rollcall_schema::shard::{CompleteQos2, shard_command};
-use rollcall_state::tenants::describe_refusal;
 use rollcall_util::clock::boottime;
 
 use super::ClientHandle;
@@ -27,13 +25,13 @@ use super::publish_queue::{
     CommitState, DeferredInput, InboundPublish, PendingAcks, PublishQueue, RetainedCommit, Unblocked, ack_reason_code,
     describe_publish_error, error_reason_code,
 };
-use super::publisher::{ActivePublisher, RateVerdict, log_publish};
+use super::publisher::{ActivePublisher, log_publish};
 use super::requests::ConnectionResponse;
 use crate::accounting::denials::shorten;
 use crate::accounting::drop_cause::DropCause;
 use crate::accounting::publish_log::{PublishOutcome, RateLimit};
 use crate::plugin::PublishAction;
-use crate::router::{Backpressure, DelayError, Qos2Receipt, RoutedPublish};
+use crate::router::{DelayError, Qos2Receipt, RoutedPublish};
 
 /// A connection may have this much in flight without waiting for room in a shard's queue. Otherwise a flood could keep a
 /// device's last retained state waiting until the device has left.
@@ -83,18 +81,19 @@ impl PublishState {
         }
     }
 
-    /// Ends a pause, and continues the publish that has waited for its tenant's rates, if any.
-    fn end_pause(&mut self, client: &mut ClientState, deliveries: &mut DeliveryState) {
+    fn end_pause(&mut self, client: &mut ClientState) {
         self.queue.end_pause();
         self.continue_rate_pause(client);
-        let Some((publish, is_charged)) = self.queue.take_throttled() else { return };
+    }
+
+    /// Continues the publish that has waited for its tenant's rates.
+    fn take_tenant_turn(&mut self, client: &mut ClientState, deliveries: &mut DeliveryState) {
+        let Some(publish) = self.queue.take_throttled() else { return };
+        client.mailbox.update_publish_log(|log| log.record_pause(RateLimit::Tenant, boottime()));
         if self.has_lost_session(client) {
-            client.count_discarded_publishes(1);
-        } else if is_charged {
-            self.handle_unthrottled_publish(client, deliveries, publish, false);
-        } else {
-            self.handle_publish(client, deliveries, publish, false);
+            return client.count_discarded_publishes(1);
         }
+        self.handle_unthrottled_publish(client, deliveries, publish, false);
     }
 
     /// Pauses the input for the next part of the time that a rate limit demands, if any is left.
@@ -115,14 +114,12 @@ impl PublishState {
         mut publish: InboundPublish,
         has_left: bool,
     ) {
-        match self.publisher(client).charge(&publish.message, has_left) {
-            RateVerdict::Continue => {}
-            RateVerdict::Pause => self.continue_rate_pause(client),
-            RateVerdict::Disconnect => {
-                return client
-                    .session
-                    .disconnect_over_limit("it publishes faster than the listener's client_publish_rate");
-            }
+        let publisher = self.publisher(client);
+        if !publisher.charge(&publish.message, has_left) {
+            return client.session.disconnect_over_limit("it publishes faster than the listener's client_publish_rate");
+        }
+        if publisher.is_paused() {
+            self.continue_rate_pause(client);
         }
         if client.listener.session_config.delayed_publishing
             && let Err(error) = take_delay(client, &mut publish)
@@ -207,7 +204,13 @@ impl PublishState {
         let commit = if self.queue.has_unsubmitted() {
             CommitState::NotSubmitted(Box::pin(ready(())))
         } else {
-            try_submit_retained(client, &publish.message, self.queue.size_bytes())
+            let bytes_ahead = self.queue.size_bytes();
+            try_submit_retained(
+                client,
+                &publish.message,
+                bytes_ahead,
+                &mut self.publisher(client).batch.spill_allowance,
+            )
         };
         self.queue.defer(DeferredInput::Publish(publish, commit));
     }
@@ -222,7 +225,8 @@ impl PublishState {
         let waiting_before = self.queue.len();
         match unblocked {
             Unblocked::BlockedPublish => self.retry_blocked_publish(client, deliveries),
-            Unblocked::PauseElapsed => self.end_pause(client, deliveries),
+            Unblocked::PauseElapsed => self.end_pause(client),
+            Unblocked::TenantTurn => self.take_tenant_turn(client, deliveries),
             Unblocked::Deferred(result) => self.handle_first_deferred(client, deliveries, result),
         }
         self.queue.len() < waiting_before
@@ -238,9 +242,11 @@ impl PublishState {
             (None, _) => {}
             (Some(unsubmitted @ DeferredInput::Publish(_, CommitState::NotSubmitted(_))), _) => {
                 self.queue.push_front(unsubmitted);
-                if !self.has_lost_session(client) {
-                    self.queue
-                        .retry_unsubmitted(|message, bytes_ahead| try_submit_retained(client, message, bytes_ahead));
+                if !self.has_lost_session(client)
+                    && let Some(publisher) = &mut self.publisher
+                {
+                    let spill = &mut publisher.batch.spill_allowance;
+                    self.queue.retry_unsubmitted(|message, ahead| try_submit_retained(client, message, ahead, spill));
                 }
                 return;
             }
@@ -279,36 +285,33 @@ impl PublishState {
         self.route_deferred(client, deliveries);
     }
 
-    /// Routes a publish, or blocks the connection on it if the router reports backpressure.
+    /// Routes a publish, or blocks the connection on it if the router holds it back.
     fn route(&mut self, client: &mut ClientState, deliveries: &DeliveryState, publish: InboundPublish) {
         let receipt = qos2_receipt(client, deliveries, &publish);
         let router = &client.listener.router;
         let message = &publish.message;
         let recipient = direct_recipient(client, message);
+        let origin = origin_of(client);
         let batch = &mut self.publisher(client).batch;
         let routed = match (&publish.delay, recipient) {
             // The packet id of a QoS 2 message is not stored. That would be a commit in another shard, and if only that one
             // succeeded, the retransmission would be taken for a duplicate.
-            (Some(details), _) => router.route_delayed(batch, message, details),
-            (None, Some(client_id)) => router.route_to_session_in_order(batch, &client_id, message, receipt),
+            (Some(details), _) => router.route_delayed(batch, message, origin, details),
+            (None, Some(client_id)) => {
+                router.route_to_session(batch, &client_id, message, origin, receipt).map(|(routed, _)| routed)
+            }
             (None, None) => router.route(
                 batch,
                 message,
+                origin,
                 receipt,
                 publish.retained.as_ref().map_or(&[], |retained| &retained.copied),
             ),
         };
         match routed {
             Ok(routed) => self.on_routed(client, publish, routed),
-            Err(Backpressure::Disk(..)) if refuses_when_disk_low(client) => {
-                refuse_publish(client, &publish, &ClusterError::DiskFull);
-            }
-            Err(Backpressure::QueueFull) => refuse_publish(client, &publish, &ClusterError::QueueFull),
-            Err(Backpressure::TenantFull(quota)) => refuse_publish(client, &publish, &ClusterError::TenantQuota(quota)),
-            Err(backpressure) => {
-                client.listener.router.count_backpressure(&backpressure);
-                self.queue.block(publish, backpressure.wait_until_cleared());
-            }
+            Err(NotAdmitted::Wait(cause)) => self.queue.block(publish, client.listener.router.hold_back(cause)),
+            Err(NotAdmitted::Refuse(limit)) => refuse_publish(client, &publish, &limit.into()),
         }
     }
 
@@ -373,60 +376,33 @@ impl PublishState {
 
 /// Passes a retained message to its shard, unless it must be refused or has to wait. `bytes_ahead` is the size of the
 /// connection's earlier publishes that are not routed yet.
-fn try_submit_retained(client: &ClientState, message: &Arc<Message>, bytes_ahead: usize) -> CommitState {
-    let cluster = &client.listener.cluster;
-    let shard = cluster.shard_of(&message.topic);
-    let wait_for = |backpressure: Backpressure| {
-        client.listener.router.count_backpressure(&backpressure);
-        CommitState::NotSubmitted(Box::pin(backpressure.wait_until_cleared()))
-    };
-    let mut retained = message.clone();
-    let admitted = cluster.retained().admit(message);
-    if let Err(StorageBackpressure::NoRoom(_)) = admitted {
-        if message.qos == QoS::AtMostOnce {
-            // Deliver the message, but clear the topic's retained message instead of storing it [MQTT-3.3.1-7 of
-            // 3.1.1].
-            Arc::make_mut(&mut retained).payload = Bytes::new();
-        } else if refuses_when_disk_low(client) {
-            return CommitState::Submitted(Box::pin(ready(Err(ClusterError::DiskFull))), Vec::new());
-        } else {
-            return wait_for(Backpressure::Disk(cluster.clone(), shard));
+fn try_submit_retained(
+    client: &ClientState,
+    message: &Arc<Message>,
+    bytes_ahead: usize,
+    spill: &mut SpillAllowance,
+) -> CommitState {
+    let router = &client.listener.router;
+    let is_urgent = bytes_ahead + message.memory_bytes() <= RETAINED_ALLOWANCE_BYTES;
+    match router.admit_retained(message, origin_of(client), is_urgent, spill) {
+        Ok(permit) => {
+            // Copies must not overtake the connection's earlier publishes, and are not admitted on their own.
+            let may_copy = bytes_ahead == 0 && is_urgent && permit.has_disk_room();
+            let targets = if may_copy { router.inboxes_to_copy_to(message) } else { Vec::new() };
+            let retained = client.listener.cluster.retained();
+            CommitState::Submitted(retained.retain(message, client.connection_number, permit, targets.clone()), targets)
         }
+        Err(NotAdmitted::Wait(WaitCause::Disk(_)) | NotAdmitted::Refuse(ReachedLimit::Disk))
+            if message.qos == QoS::AtMostOnce =>
+        {
+            // Deliver the message, but clear the topic's retained message instead of storing it [MQTT-3.3.1-7 of 3.1.1].
+            // A deletion needs no disk space, so this does not repeat.
+            let deletion = Message { payload: Bytes::new(), ..Message::clone(message) };
+            try_submit_retained(client, &Arc::new(deletion), bytes_ahead, spill)
+        }
+        Err(NotAdmitted::Wait(cause)) => CommitState::NotSubmitted(Box::pin(router.hold_back(cause))),
+        Err(NotAdmitted::Refuse(limit)) => CommitState::Submitted(Box::pin(ready(Err(limit.into()))), Vec::new()),
     }
-    // A node that was paused or partitioned must not overwrite what the client has since published elsewhere. Once it has
-    // a lease again, it knows whether it still owns the session.
-    if !cluster.leases().may_route() {
-        return wait_for(Backpressure::Lease(cluster.clone()));
-    }
-    let is_within_allowance = bytes_ahead + message.memory_bytes() <= RETAINED_ALLOWANCE_BYTES;
-    if !is_within_allowance {
-        if !cluster.shards().has_capacity(shard) {
-            return wait_for(Backpressure::Shard(cluster.clone(), shard));
-        }
-        // A connection's first message passes, so that one spill after another cannot hold it back for ever.
-        if bytes_ahead > RETAINED_ALLOWANCE_BYTES && cluster.shards().is_spilling(shard) {
-            return wait_for(Backpressure::Spill(cluster.clone(), shard));
-        }
-        if let Err(cause @ StorageBackpressure::TooMuchInFlight { .. }) = admitted {
-            return wait_for(Backpressure::from_storage(cluster, cause));
-        }
-    }
-    // Once the message is retained it can no longer be refused, so the room in its tenant's queues is checked now.
-    match client.listener.router.check_tenant_queues(message) {
-        Ok(()) => {}
-        Err(Backpressure::TenantFull(quota)) => {
-            return CommitState::Submitted(Box::pin(ready(Err(ClusterError::TenantQuota(quota)))), Vec::new());
-        }
-        Err(backpressure) => return wait_for(backpressure),
-    }
-    let Some(room) = cluster.tenants().storage.reserve_retained(&retained, StoragePriority::Refusable) else {
-        return wait_for(Backpressure::UnknownTenantStorage(cluster.clone(), message.topic.clone()));
-    };
-    // Copies must not overtake the connection's earlier publishes, and meet no backpressure of their own.
-    let may_copy = bytes_ahead == 0 && is_within_allowance && matches!(admitted, Ok(Some(_)));
-    let targets = if may_copy { client.listener.router.inboxes_to_copy_to(message) } else { Vec::new() };
-    let response = cluster.retained().retain_with_copies(&retained, client.connection_number, room, targets.clone());
-    CommitState::Submitted(response, targets)
 }
 
 /// Runs loop detection and the dialect's publish hook.
@@ -516,28 +492,21 @@ pub(super) fn commit_pubrel(client: &mut ClientState, deliveries: &DeliveryState
     client.requests.push(async move { ConnectionResponse::PubRelCommitted(id, response.await.map(|_| ())) });
 }
 
-/// Returns whether a publish that needs an almost full disk is refused instead of blocked. MQTT 3 has no error
-/// codes for publishes, so those clients are always blocked.
-fn refuses_when_disk_low(client: &ClientState) -> bool {
-    client.listener.low_space_action == LowSpaceAction::Refuse && client.session.version() == Version::V5
+#[inline]
+fn origin_of(client: &ClientState) -> MessageOrigin {
+    let is_refused =
+        client.listener.low_space_action == LowSpaceAction::Refuse && client.session.version() == Version::V5;
+    if is_refused { MessageOrigin::Publisher } else { MessageOrigin::WaitingPublisher }
 }
 
 fn refuse_publish(client: &mut ClientState, publish: &InboundPublish, error: &ClusterError) {
     tracing::debug!(%error, "refused publish");
-    match error {
-        ClusterError::DiskFull => client.count_drop(DropCause::DiskLow),
-        ClusterError::TooManyRetained => client.count_drop(DropCause::RetainedFull),
-        ClusterError::TenantQuota(quota) => {
-            let tenant = tenant::name_in(&publish.message.topic).unwrap_or_default();
-            client.listener.router.count_quota_refusal(tenant, *quota);
-            client.count_drop(DropCause::TenantQuota);
-            return client.refuse_publish(
-                publish.token,
-                ReasonCode::QuotaExceeded,
-                describe_refusal(tenant, *quota).into(),
-            );
+    let mut reason = describe_publish_error(error);
+    if let ClusterError::Refused(limit) = *error {
+        if let Some(cause) = DropCause::of_refusal(limit) {
+            client.count_drop(cause);
         }
-        _ => {}
+        reason = client.report_refusal(tenant::name_in(&publish.message.topic), limit);
     }
-    client.refuse_publish(publish.token, error_reason_code(error), describe_publish_error(error).into());
+    client.refuse_publish(publish.token, error_reason_code(error), reason);
 }

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytestring::ByteString;
 use futures_util::future::{BoxFuture, MaybeDone, OptionFuture};
 use rollcall_access::Refusal;
 use rollcall_cluster::{ClusterError, OrderingPermit, RetainFuture};
-use rollcall_cluster::{RateAdmission, RateLimiter, TenantRates};
+use rollcall_cluster::{RateLimiter, TenantRates};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::PacketId;
 use rollcall_proto::reason::ReasonCode;
@@ -22,6 +23,7 @@ use tokio::time::Instant;
 use tokio::time::{Sleep, sleep};
 
 use super::lazy_queue::LazyQueue;
+use crate::memory::MemoryGovernor;
 use crate::router::RoutedPublish;
 
 /// Further input waits in the backlog when this many items are deferred.
@@ -87,15 +89,17 @@ pub(super) enum CommitState {
 
 /// What became unblocked in [`PublishQueue::wait_until_unblocked`].
 pub(super) enum Unblocked {
-    /// The publish that met backpressure can be retried.
+    /// The publish that the router has held back can be offered again.
     BlockedPublish,
     /// The rate limit pause is over.
     PauseElapsed,
+    /// The publish that has waited for its tenant's rates is charged to them.
+    TenantTurn,
     /// The first deferred item can be handled. A retained message comes with its commit.
     Deferred(Result<Option<Box<RetainedCommit>>, ClusterError>),
 }
 
-/// A publish that met backpressure in the router.
+/// A publish that has to wait.
 struct BlockedPublish {
     publish: InboundPublish,
     /// Completes when the publish should be retried.
@@ -108,9 +112,8 @@ struct RateLimits {
     tenant_limiter: RateLimiter,
     /// Set while input is paused because a rate limit was exceeded.
     pause: Option<Pin<Box<Sleep>>>,
-    /// The publish that waits for the pause to end, and whether it is charged to its tenant. It is newer than the blocked and
-    /// deferred ones.
-    throttled: Option<(InboundPublish, bool)>,
+    /// The publish that waits for its turn at its tenant's rates. It is newer than the blocked and deferred ones.
+    throttled: Option<BlockedPublish>,
 }
 
 /// Keeps a client's input in order while one of its publishes has to wait, also for a rate limit.
@@ -137,23 +140,21 @@ impl PublishQueue {
     pub(super) fn throttle(
         &mut self,
         publish: InboundPublish,
-        rates: &TenantRates,
+        rates: &Arc<TenantRates>,
         tenant: &Tenant,
     ) -> Option<InboundPublish> {
         let limits = self.rates.get_or_insert_default();
-        let (wait, is_charged) = match rates.admit(&mut limits.tenant_limiter, tenant, &publish.message) {
-            RateAdmission::After(Duration::ZERO) => return Some(publish),
-            RateAdmission::After(wait) => (wait, true),
-            RateAdmission::AskAgainAfter(wait) => (wait, false),
-        };
-        limits.throttled = Some((publish, is_charged));
-        self.pause_for_at_least(wait);
+        if rates.try_admit(&mut limits.tenant_limiter, tenant, &publish.message) {
+            return Some(publish);
+        }
+        let routable = rates.wait_for_turn(tenant, &publish.message);
+        limits.throttled = Some(BlockedPublish { publish, routable });
         None
     }
 
-    /// Returns the publish that [`Self::throttle`] has kept, and whether its turn has come.
-    pub(super) fn take_throttled(&mut self) -> Option<(InboundPublish, bool)> {
-        self.rates.as_mut()?.throttled.take()
+    /// Returns the publish that [`Self::throttle`] has kept.
+    pub(super) fn take_throttled(&mut self) -> Option<InboundPublish> {
+        self.rates.as_mut()?.throttled.take().map(|throttled| throttled.publish)
     }
 
     /// Returns the number of blocked, deferred and throttled items.
@@ -161,24 +162,27 @@ impl PublishQueue {
         usize::from(self.blocked.is_some()) + self.deferred.len() + usize::from(self.has_throttled())
     }
 
-    /// Returns the size of the blocked and deferred messages.
+    /// Returns the size of the messages that wait.
+    #[inline]
     pub(super) fn size_bytes(&self) -> usize {
-        self.deferred_bytes + self.blocked.as_ref().map_or(0, |blocked| blocked.publish.message.memory_bytes())
+        let throttled = self.rates.as_ref().and_then(|rates| rates.throttled.as_ref());
+        let bytes_of = |waiting: Option<&BlockedPublish>| waiting.map_or(0, |each| each.publish.message.memory_bytes());
+        self.deferred_bytes + bytes_of(self.blocked.as_deref()) + bytes_of(throttled)
     }
 
     /// Returns whether the queue can take no further input for now.
-    pub(super) fn blocks_input(&self) -> bool {
-        self.blocked.is_some() || (!self.deferred.is_empty() && self.is_full())
+    pub(super) fn blocks_input(&self, memory: &MemoryGovernor) -> bool {
+        self.blocked.is_some() || (!self.deferred.is_empty() && self.is_full(memory))
     }
 
     pub(super) fn is_rate_limited(&self) -> bool {
-        self.rates.as_ref().is_some_and(|rates| rates.pause.is_some())
+        self.rates.as_ref().is_some_and(|rates| rates.pause.is_some() || rates.throttled.is_some())
     }
 
     /// Returns whether no more input may be deferred: a limit is reached, or the last item is an authorizer request.
-    fn is_full(&self) -> bool {
+    fn is_full(&self, memory: &MemoryGovernor) -> bool {
         self.deferred.len() >= MAX_DEFERRED_PACKETS
-            || self.deferred_bytes >= MAX_DEFERRED_BYTES
+            || self.deferred_bytes >= MAX_DEFERRED_BYTES.min(memory.max_waiting_input_bytes())
             || matches!(self.deferred.back(), Some(DeferredInput::Authorization(_)))
     }
 
@@ -191,11 +195,15 @@ impl PublishQueue {
     pub(super) async fn wait_until_unblocked(&mut self) -> Unblocked {
         let is_blocked = self.blocked.is_some();
         let blocked = OptionFuture::from(self.blocked.as_mut().map(|blocked| blocked.routable.as_mut()));
-        let pause = OptionFuture::from(self.rates.as_mut().and_then(|rates| rates.pause.as_mut()));
+        let (pause, throttled) =
+            self.rates.as_deref_mut().map(|rates| (&mut rates.pause, &mut rates.throttled)).unzip();
+        let pause = OptionFuture::from(pause.and_then(Option::as_mut));
+        let turn = OptionFuture::from(throttled.and_then(Option::as_mut).map(|throttled| throttled.routable.as_mut()));
         let deferred = wait_for_first_deferred(self.deferred.front_mut());
         tokio::select! {
             Some(()) = blocked => Unblocked::BlockedPublish,
             Some(()) = pause => Unblocked::PauseElapsed,
+            Some(()) = turn => Unblocked::TenantTurn,
             result = deferred, if !is_blocked => Unblocked::Deferred(result),
             else => pending().await,
         }
@@ -343,7 +351,7 @@ impl PendingAcks {
                 Ok(()) => session.acknowledge_publish(*token, ack_reason_code(routed)),
                 Err(error) => {
                     tracing::debug!(%error, "failed to store publish");
-                    session.refuse_publish(*token, error_reason_code(&error), describe_publish_error(&error).into());
+                    session.refuse_publish(*token, error_reason_code(&error), describe_publish_error(&error));
                 }
             }
             queue.pop_front();
@@ -368,74 +376,13 @@ pub(super) fn ack_reason_code(routed: &RoutedPublish) -> ReasonCode {
 
 /// Returns the reason code for the PUBACK or PUBREC of a publish that the cluster could not store.
 pub(super) fn error_reason_code(error: &ClusterError) -> ReasonCode {
-    match error {
-        ClusterError::DiskFull
-        | ClusterError::TooManyRetained
-        | ClusterError::TooManyDelayed
-        | ClusterError::QueueFull
-        | ClusterError::TenantQuota(_) => ReasonCode::QuotaExceeded,
-        _ => ReasonCode::UnspecifiedError,
-    }
+    if matches!(error, ClusterError::Refused(_)) { ReasonCode::QuotaExceeded } else { ReasonCode::UnspecifiedError }
 }
 
 /// Says why the cluster has not stored a publish, for the client's reason string or its disconnect event.
-pub(super) fn describe_publish_error(error: &ClusterError) -> &'static str {
+pub(super) fn describe_publish_error(error: &ClusterError) -> ByteString {
     match error {
-        ClusterError::DiskFull => "a disk that would have to store the message is almost full (disk.reserve)",
-        ClusterError::TooManyRetained => "no more messages can be retained (retained.max_messages, retained.max_bytes)",
-        ClusterError::TooManyDelayed => "no more messages can be delayed (delayed.max_messages, delayed.max_bytes)",
-        ClusterError::QueueFull => "the queue of a shared subscription on this topic is full",
-        ClusterError::TenantQuota(_) => "the tenant has reached a quota",
-        _ => "the cluster could not store a publish",
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use rollcall_proto::packet::QoS;
-    use rollcall_proto::topic::TopicNameBuf;
-
-    use super::*;
-
-    fn publish(topic: &'static str, payload_bytes: usize) -> InboundPublish {
-        let message = Arc::new(Message::from_server(
-            TopicNameBuf::from_validated(topic),
-            vec![0; payload_bytes],
-            QoS::AtMostOnce,
-        ));
-        InboundPublish { token: None, packet_id: None, message, retained: None, delay: None }
-    }
-
-    fn next_topic(queue: &mut PublishQueue) -> Option<String> {
-        queue.take_routable().map(|publish| publish.message.topic.to_string())
-    }
-
-    #[test]
-    fn publish_overtakes_neither_a_waiting_nor_a_blocked_one() {
-        let mut queue = PublishQueue::default();
-        queue.defer(DeferredInput::Publish(publish("retained", 1), CommitState::NotSubmitted(Box::pin(pending()))));
-        queue.defer(DeferredInput::Publish(publish("plain", 1), CommitState::NotNeeded));
-        assert_eq!(next_topic(&mut queue), None);
-        let Some(DeferredInput::Publish(retained, _)) = queue.pop_front() else { panic!("not a publish") };
-        queue.block(retained, pending());
-        assert!(queue.blocks_input() && next_topic(&mut queue).is_none());
-        queue.take_blocked();
-        assert_eq!(next_topic(&mut queue).as_deref(), Some("plain"));
-        assert!(queue.is_idle());
-    }
-
-    #[test]
-    fn input_stops_at_either_limit_and_resumes_below_it() {
-        for (count, payload_bytes) in [(MAX_DEFERRED_PACKETS, 1), (4, MAX_DEFERRED_BYTES / 4)] {
-            let mut queue = PublishQueue::default();
-            let defer = |_| {
-                queue.defer(DeferredInput::Publish(publish("t", payload_bytes), CommitState::NotNeeded));
-                queue.blocks_input()
-            };
-            assert_eq!((1..=count).map(defer).position(|is_full| is_full), Some(count - 1));
-            assert!(queue.blocks_input());
-            queue.pop_front();
-            assert!(!queue.blocks_input());
-        }
+        ClusterError::Refused(limit) => limit.to_string().into(),
+        _ => "the cluster could not store a publish".into(),
     }
 }

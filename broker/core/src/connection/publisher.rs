@@ -30,14 +30,6 @@ pub struct PublishRates {
     pub action: RateLimitAction,
 }
 
-/// What the rate limits demand after a publish.
-pub(super) enum RateVerdict {
-    Continue,
-    /// The client's further input must wait. [`ActivePublisher::next_pause`] says for how long.
-    Pause,
-    Disconnect,
-}
-
 /// The token buckets of one client.
 #[derive(Default)]
 struct ClientQuotas {
@@ -126,7 +118,7 @@ impl ActivePublisher {
     }
 
     fn reset_listener_quota(&mut self) {
-        let quota = RateQuota::new(&self.rates.per_client, boottime());
+        let quota = RateQuota::new(&self.rates.per_client);
         if quota.is_some() || self.quotas.is_some() {
             self.quotas.get_or_insert_default().of_listener = quota;
         }
@@ -143,25 +135,26 @@ impl ActivePublisher {
         if publish_rate != previous {
             self.pause.take_if(|(limit, _)| *limit == RateLimit::PresenceGroup);
             let limits = RateLimits { connect_rate: None, publish_rate, publish_byte_rate: None };
-            self.quotas.get_or_insert_default().of_groups = publish_rate.zip(RateQuota::new(&limits, boottime()));
+            self.quotas.get_or_insert_default().of_groups = publish_rate.zip(RateQuota::new(&limits));
         }
     }
 
-    /// Charges a message to the client's own rate limits and to the shared ones.
+    /// Charges a message to the client's own rate limits and to the shared ones. Returns `false` if the client must be
+    /// disconnected. Otherwise [`Self::next_pause`] says for how long its further input must wait.
     ///
     /// Its own limits do not pause a client that `has_left`, whose remaining input is bounded. The shared ones do, because
     /// other clients would have to wait instead.
     #[inline]
-    pub(super) fn charge(&mut self, message: &Message, has_left: bool) -> RateVerdict {
+    pub(super) fn charge(&mut self, message: &Message, has_left: bool) -> bool {
         if self.quotas.is_none() && self.rates.shared.is_unlimited() {
-            return RateVerdict::Continue;
+            return true;
         }
         let now = boottime();
         let mut own_pause = (RateLimit::Client, 0);
         if let Some(ClientQuotas { of_listener, of_groups }) = self.quotas.as_deref_mut() {
             let client_ms = of_listener.as_mut().map_or(0, |quota| quota.charge_publish(message, now));
             if client_ms > 0 && self.rates.action == RateLimitAction::Disconnect {
-                return RateVerdict::Disconnect;
+                return false;
             }
             let group_ms = of_groups.as_mut().map_or(0, |(_, quota)| quota.charge_publish(message, now));
             own_pause = if group_ms > client_ms {
@@ -171,13 +164,17 @@ impl ActivePublisher {
             };
         }
         let shared_ms = self.rates.shared.charge_publish(message, now);
-        match if has_left || shared_ms > own_pause.1 { (RateLimit::Shared, shared_ms) } else { own_pause } {
-            (_, 0) => RateVerdict::Continue,
-            (limit, wait_ms) => {
-                self.pause = Some((limit, now + Duration::from_millis(wait_ms)));
-                RateVerdict::Pause
-            }
+        let (limit, wait_ms) =
+            if has_left || shared_ms > own_pause.1 { (RateLimit::Shared, shared_ms) } else { own_pause };
+        if wait_ms > 0 {
+            self.pause = Some((limit, now + Duration::from_millis(wait_ms)));
         }
+        true
+    }
+
+    #[inline]
+    pub(super) fn is_paused(&self) -> bool {
+        self.pause.is_some()
     }
 
     /// Returns the limit that still pauses the client, and how long to wait before asking again.

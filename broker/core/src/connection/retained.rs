@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytestring::ByteString;
 use futures_util::future::join_all;
 use rollcall_cluster::{
-    Cluster, ClusterError, EarlyReadIndexes, HELD_READER_POLL_INTERVAL, ReadLimit, RetainedMessagePage,
+    Cluster, ClusterError, EarlyReadIndexes, HELD_READER_POLL_INTERVAL, ReachedLimit, ReadLimit, RetainedMessagePage,
     RetainedReadPoint, RetainedWatermarks,
 };
 use rollcall_proto::client_id::ClientId;
@@ -86,11 +86,17 @@ pub(super) async fn plan_retained_scans(
         .await;
     let read_points: BTreeMap<GroupId, Option<RetainedReadPoint>> = read_points.into_iter().collect();
     for scans in &mut planned {
-        scans.iter_mut().for_each(|scan| scan.read_point = read_points.get(&scan.range.shard).copied().flatten());
-        // Most filters match no retained message, and each scan would cost the connection a request and a turn.
-        scans.retain(|scan| {
-            scan.read_point.is_none_or(|at| cluster.retained().may_have_retained(scan.range, &scan.filter, at))
-        });
+        for mut scan in std::mem::take(scans) {
+            scan.read_point = read_points.get(&scan.range.shard).copied().flatten();
+            // Most filters match no retained message, and each scan would cost the connection a request and a turn.
+            let may_match = match scan.read_point {
+                Some(at) => cluster.retained().may_have_retained(scan.range, &scan.filter, at).await,
+                None => true,
+            };
+            if may_match {
+                scans.push(scan);
+            }
+        }
     }
     planned
 }
@@ -161,7 +167,7 @@ pub(super) async fn fit_to_tenant(
         return Ok(());
     }
     sleep(FULL_TENANT_RETRY_DELAY).await;
-    Err(ClusterError::TenantQuota(TenantQuota::QueuedBytes))
+    Err(ClusterError::Refused(ReachedLimit::Tenant(TenantQuota::QueuedBytes)))
 }
 
 /// Leaves all but the first `count` messages to the next page. Returns `false` instead if the page would make no progress.

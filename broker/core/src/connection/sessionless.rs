@@ -6,9 +6,8 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use rollcall_access::LoginError;
 use rollcall_access::{AccessRequest, PeerCertificate, Refusal};
+use rollcall_cluster::Cluster;
 use rollcall_cluster::NotReadyReason;
-use rollcall_cluster::RateAdmission;
-use rollcall_cluster::{Cluster, RateLimiter};
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{Connect, Packet};
@@ -17,7 +16,6 @@ use rollcall_proto::session::{Session, SessionAction};
 use rollcall_proto::topic::TopicNameBuf;
 use rollcall_schema::shard::DelayedPublisher;
 use rollcall_util::clock::boottime;
-use tokio::time::sleep;
 use tokio::time::timeout;
 
 use super::ListenerContext;
@@ -108,12 +106,7 @@ impl SessionlessClient {
     /// Charges a message to the rates of the client's tenant, and waits for its turn.
     pub async fn wait_for_tenant_rates(&self, message: &Message) {
         let Some(tenant) = self.session.tenant() else { return };
-        loop {
-            match self.cluster.tenants().rates.admit(&mut RateLimiter::default(), tenant, message) {
-                RateAdmission::After(wait) => return sleep(wait).await,
-                RateAdmission::AskAgainAfter(wait) => sleep(wait).await,
-            }
-        }
+        self.cluster.tenants().rates.wait_for_turn(tenant, message).await;
     }
 
     /// Returns whether the client may publish the message, which has its full names.

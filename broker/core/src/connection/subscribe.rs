@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytestring::ByteString;
 use rollcall_access::AccessRequest;
-use rollcall_cluster::EventCause;
 use rollcall_cluster::{ClusterError, SubscribeOutcome, SubscriptionLimits};
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::packet::{PacketId, QoS, Subscribe, SubscribeOptions};
@@ -15,9 +14,7 @@ use rollcall_proto::tenant::Tenant;
 use rollcall_proto::topic::is_events_filter;
 use rollcall_proto::topic::{SHARE_PREFIX, TopicFilter};
 use rollcall_schema::ids::Seq;
-use rollcall_schema::roster::TenantQuota;
 use rollcall_schema::roster::{Subscription, SubscriptionOptions};
-use rollcall_state::tenants::describe_refusal;
 use rollcall_util::future::join_optional;
 use tokio::time::{Instant, sleep};
 
@@ -93,10 +90,8 @@ impl DeliveryState {
                 log_limit_reached(client.session.client_id(), client.listener.subscription_limits);
                 return client.session.acknowledge_subscribe(packet_id, &refuse_all(ReasonCode::QuotaExceeded));
             }
-            Err(ClusterError::TenantQuota(quota)) => {
-                let tenant = client.session.tenant().map_or("", Tenant::name);
-                client.listener.router.count_quota_refusal(tenant, quota);
-                let reason = describe_refusal(tenant, quota).into();
+            Err(ClusterError::Refused(limit)) => {
+                let reason = client.report_refusal(client.session.tenant().map(Tenant::name), limit);
                 return client.session.refuse_subscribe_over_quota(
                     packet_id,
                     &refuse_all(ReasonCode::QuotaExceeded),
@@ -219,7 +214,7 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
         let filters = requests.iter().flat_map(PendingSubscribe::allowed_filters);
         let shards = shards_to_scan(&cluster, filters);
         let (results, early_indexes) = join_optional(subscribing, cluster.retained().early_read_indexes(shards)).await;
-        if results.iter().any(|result| matches!(result, Err(ClusterError::TenantQuota(_)))) {
+        if results.iter().any(|result| matches!(result, Err(ClusterError::Refused(_)))) {
             sleep(QUOTA_REFUSAL_DELAY).await;
         }
         let early_indexes = early_indexes.unwrap_or_default();
@@ -238,11 +233,11 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
 /// Charges the events of a SUBSCRIBE to the client's tenant, if it has one. Returns `false` if it was refused instead.
 fn charge_events_or_refuse(client: &mut ClientState, pending: &PendingSubscribe) -> bool {
     let Some(tenant) = client.session.tenant() else { return true };
-    if client.listener.cluster.try_charge_events(tenant, EventCause::Subscribe(pending.allowed_filters().count())) {
+    let mut filters = pending.allowed_filters().map(|(filter, _)| &**filter);
+    let Err(limit) = client.listener.cluster.charge_subscribe(tenant, client.session.client_id(), &mut filters) else {
         return true;
-    }
-    client.listener.router.count_quota_refusal(tenant.name(), TenantQuota::Events);
-    let reason = describe_refusal(tenant.name(), TenantQuota::Events).into();
+    };
+    let reason = client.report_refusal(Some(tenant.name()), limit);
     let codes = vec![ReasonCode::QuotaExceeded; pending.allowed.len()];
     client.session.refuse_subscribe_over_quota(pending.request.packet_id, &codes, reason);
     false

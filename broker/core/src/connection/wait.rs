@@ -17,6 +17,9 @@ const WAKE_SOURCE_COUNT: u8 = 6;
 impl Connection {
     /// Waits until the connection has work to do, and returns what it is.
     pub(super) async fn wait_for_wakeup(&mut self, mut timer: Option<Pin<&mut Sleep>>) -> WakeReason {
+        if std::mem::take(&mut self.has_long_work) {
+            self.client.listener.cluster.long_work().wait_for_turn().await;
+        }
         let reading = self.may_read() || self.may_read_ahead();
         if self.has_ready_input() {
             // Yield, so that a client that floods cannot starve the other tasks on this thread.

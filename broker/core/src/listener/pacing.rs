@@ -84,7 +84,7 @@ mod tests {
     async fn newest_connection_gets_the_turn_of_a_failed_handshake() {
         let rates = RateLimits { connect_rate: Some(1), publish_rate: None, publish_byte_rate: None };
         // The bucket does not refill before this time.
-        let quotas = SharedQuotas::default().with_quota(&rates, boottime() + Duration::from_secs(3_600));
+        let quotas = SharedQuotas::default().with_quota(&rates);
         let pacer = HandshakePacer::default();
         let wait = || pacer.wait_for_turn(&quotas, Duration::from_secs(60));
         let failed = wait().await.unwrap();

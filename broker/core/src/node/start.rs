@@ -16,7 +16,6 @@ use rollcall_cluster::{Cluster, is_data_dir_empty};
 use rollcall_config::{Config, ListenerSection};
 use rollcall_telemetry::activity::ActivityHistory;
 use rollcall_telemetry::meters::BrokerMeters;
-use rollcall_util::clock::boottime;
 use rollcall_util::net::TcpListener;
 use rollcall_util::throttle::LogThrottle;
 use tokio::sync::watch;
@@ -156,7 +155,7 @@ impl<'a> JoinedNode<'a> {
         // Start at a random number, because the roster may still list connections from an earlier run of this node, and
         // their numbers must not be reused.
         let next_connection_number = Arc::new(AtomicU64::new(rand::random::<u64>() >> 1));
-        let quotas = quota::SharedQuotas::default().with_quota(&config.node.rate_limits(), boottime());
+        let quotas = quota::SharedQuotas::default().with_quota(&config.node.rate_limits());
         for BoundListener { name, config: listener, handshake, socket } in listeners {
             tracing::info!(listener = name, bind = %listener.bind, "listening");
             if let Some(identity) = handshake.identity() {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rollcall_cluster::forward::{NodeLink, Qos0Connections};
-use rollcall_cluster::{Cluster, PublishSource, SpillAllowance};
+use rollcall_cluster::{Cluster, SpillAllowance};
 use rollcall_proto::message::Message;
 use rollcall_proto::topic::{TopicName, TopicNameBuf};
 use rollcall_proto::trie::DecidingLevels;
@@ -32,9 +32,7 @@ pub struct PublishBatch {
     /// The work of filters since the publisher's task last let others run because of it.
     pub(super) filter_steps: usize,
     /// Like `filter_steps`, this outlasts a flush.
-    pub(super) spill_allowance: SpillAllowance,
-    /// So does this.
-    pub(super) source: PublishSource,
+    pub(crate) spill_allowance: SpillAllowance,
 }
 
 /// The topic for which a batch's routes were last looked up.

@@ -4,18 +4,17 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rollcall_access::AccessDirectory;
-use rollcall_cluster::{ClusterError, DelayedMessage};
+use rollcall_cluster::{ClusterError, DelayedMessage, MessageOrigin, NotAdmitted, StorageTarget};
 use rollcall_config::Config;
 use rollcall_proto::delay::{DelayedTopic, InvalidDelayedTopic};
 use rollcall_proto::message::Message;
-use rollcall_schema::shard::{DelayDetails, ShardTargets};
-use rollcall_state::delayed::DELAYED_SHARD;
+use rollcall_schema::shard::DelayDetails;
 use rollcall_state::message::{expires_at, expires_in_ms};
 use rollcall_util::clock::boottime;
 
 use super::internal_publish::InternalSender;
 use super::routed::PendingConfirmation;
-use super::{Backpressure, InternalPublish, PublishBatch, PublishRefusal, RoutedPublish, Router};
+use super::{InternalPublish, PublishBatch, RoutedPublish, Router};
 use crate::accounting::denials::shorten;
 use crate::accounting::drop_cause::DropCause;
 
@@ -82,22 +81,16 @@ impl Router {
     /// Passes a message to the shard that keeps it until it is due.
     ///
     /// # Errors
-    /// Returns the [`Backpressure`] that the publisher must wait for before retrying.
+    /// If it must wait or be refused.
     #[cold]
     pub fn route_delayed(
         &self,
         batch: &mut PublishBatch,
         message: &Message,
+        origin: MessageOrigin,
         details: &DelayDetails,
-    ) -> Result<RoutedPublish, Backpressure> {
-        if !self.cluster.leases().may_route() {
-            return Err(Backpressure::Lease(self.cluster.clone()));
-        }
-        let shard = [ShardTargets { shard: DELAYED_SHARD.0, targets: Vec::new() }];
-        self.hold_back_flood(&mut batch.spill_allowance, message, &shard, None)?;
-        let _in_flight = self.admit_to_shards(message, &shard, None)?;
-        let reserved = self.cluster.tenants().storage.reserve_delayed(message);
-        reserved.map_err(|refusal| self.to_backpressure(message, refusal))?;
+    ) -> Result<RoutedPublish, NotAdmitted> {
+        let _permit = self.cluster.admit(message, origin, StorageTarget::Delayed, &mut batch.spill_allowance)?;
         let response = self.cluster.delayed().store(message, details.clone());
         Ok(RoutedPublish::new(true, vec![PendingConfirmation::Shard(response)]))
     }
@@ -133,11 +126,8 @@ impl Router {
         // Counting comes last, because a batch that fails is repeated.
         self.meters.delayed_published.increment(publishers.len() as u64);
         for (publisher, refusal) in publishers.iter().zip(refusals) {
-            match refusal {
-                Some(PublishRefusal::RetainedFull) => self.count_drop(publisher, DropCause::RetainedFull),
-                Some(PublishRefusal::TenantQuota(_)) => self.count_drop(publisher, DropCause::TenantQuota),
-                // No queue rejects a due message. One that is far beyond its limit drops it, which its shard counts.
-                Some(PublishRefusal::QueueFull | PublishRefusal::DelayedFull) | None => {}
+            if let Some(cause) = refusal.and_then(DropCause::of_refusal) {
+                self.count_drop(publisher, cause);
             }
         }
         forbidden.iter().for_each(|message| self.count_forbidden_delayed(message));

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use rollcall_cluster::PublishSource;
 use rollcall_cluster::forward::LinkMessage;
+use rollcall_cluster::{MessageOrigin, NotAdmitted, WaitCause};
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::{Delivery, Message, Recipient};
 use rollcall_proto::packet::QoS;
@@ -14,7 +14,7 @@ use rollcall_state::routes::ShareMember;
 
 use super::destinations::PublishDestinations;
 use super::shared::DeliveryCandidate;
-use super::{Backpressure, PublishBatch, Qos2Receipt, RoutedPublish, Router};
+use super::{PublishBatch, Qos2Receipt, RoutedPublish, Router};
 
 impl Router {
     /// Sends a message at QoS 0 to one connection on any node. It is dropped if the link or the mailbox is full.
@@ -29,50 +29,34 @@ impl Router {
         }
     }
 
-    /// Routes a message to one session on any node. Returns `None` if the session does not exist. If the client is
-    /// offline and the message does not go into an inbox, it is dropped.
+    /// Routes a message to one session on any node, after flushing those in `batch`. If the client is offline and the message
+    /// does not go into an inbox, it is dropped. Also returns whether the session exists.
     ///
     /// # Errors
-    /// Returns the [`Backpressure`] that the publisher must wait for before retrying.
+    /// If it must wait or be refused.
     pub fn route_to_session(
-        &self,
-        client_id: &ClientId,
-        message: &Arc<Message>,
-    ) -> Result<Option<RoutedPublish>, Backpressure> {
-        let Some((message, mut destinations)) = self.resolve_recipient(client_id, message)? else {
-            return Ok(None);
-        };
-        let matched = !destinations.is_empty();
-        self.request_direct_receipt(&message, &mut destinations);
-        let confirmations = self.dispatch(&message, destinations, None, PublishSource::Client)?;
-        self.accounting.topics.add(&message.topic, 1, message.payload.len() as u64);
-        self.count_if_unmatched(&message, matched);
-        Ok(Some(RoutedPublish::new(matched, confirmations)))
-    }
-
-    /// Routes a client's direct message to one session, after flushing the messages that the client published before
-    /// it.
-    ///
-    /// # Errors
-    /// Returns the [`Backpressure`] that the publisher must wait for before retrying.
-    pub fn route_to_session_in_order(
         &self,
         batch: &mut PublishBatch,
         client_id: &ClientId,
         message: &Arc<Message>,
+        origin: MessageOrigin,
         receipt: Option<Qos2Receipt>,
-    ) -> Result<RoutedPublish, Backpressure> {
+    ) -> Result<(RoutedPublish, bool), NotAdmitted> {
         self.flush(batch);
         let addressed = self.resolve_recipient(client_id, message)?;
+        let has_session = addressed.is_some();
+        // The HTTP API reports a missing session as an error, so nothing was published.
+        if !has_session && message.publisher.is_empty() {
+            return Ok((RoutedPublish::default(), false));
+        }
         let (message, mut destinations) =
             addressed.unwrap_or_else(|| (message.clone(), PublishDestinations::default()));
         let matched = !destinations.is_empty();
         self.request_direct_receipt(&message, &mut destinations);
-        self.hold_back_flood(&mut batch.spill_allowance, &message, &destinations.inboxes, receipt)?;
-        let confirmations = self.dispatch(&message, destinations, receipt, batch.source)?;
+        let confirmations = self.dispatch(&message, origin, destinations, receipt, &mut batch.spill_allowance)?;
         self.accounting.topics.add(&message.topic, 1, message.payload.len() as u64);
         self.count_if_unmatched(&message, matched);
-        Ok(RoutedPublish::new(matched, confirmations))
+        Ok((RoutedPublish::new(matched, confirmations), has_session))
     }
 
     fn request_direct_receipt(&self, message: &Message, destinations: &mut PublishDestinations) {
@@ -88,9 +72,9 @@ impl Router {
         &self,
         client_id: &ClientId,
         message: &Arc<Message>,
-    ) -> Result<Option<(Arc<Message>, PublishDestinations)>, Backpressure> {
+    ) -> Result<Option<(Arc<Message>, PublishDestinations)>, WaitCause> {
         if !self.cluster.leases().may_route() {
-            return Err(Backpressure::Lease(self.cluster.clone()));
+            return Err(WaitCause::Lease);
         }
         // A tenant's client gets only its tenant's topics. To any other sender, its session does not exist.
         if self

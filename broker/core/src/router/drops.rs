@@ -1,6 +1,8 @@
 //! Counts the messages that are dropped outside a connection, and charges them to their clients.
 
+use rollcall_cluster::ReachedLimit;
 use rollcall_proto::client_id::ClientId;
+use rollcall_proto::message::Message;
 use rollcall_schema::ids::GroupId;
 use rollcall_state::inbox::ShardEffects;
 use rollcall_state::shared_group::subscription_of_inbox;
@@ -20,6 +22,13 @@ impl Router {
             counter.increment(1);
         }
         self.accounting.drops.charge(client_id, cause, 1);
+    }
+
+    /// Counts a message that a limit has refused after it was acknowledged.
+    pub(super) fn count_refusal(&self, message: &Message, limit: ReachedLimit) {
+        if let Some(cause) = DropCause::of_refusal(limit) {
+            self.count_drop(&message.publisher, cause);
+        }
     }
 
     /// Charges the messages that have left inboxes undelivered. Every replica of the shard drops them, so only

@@ -6,34 +6,18 @@ use std::sync::Arc;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesOrdered;
-use rollcall_cluster::StoragePriority;
 use rollcall_cluster::{
-    ClusterError, DELAY_QUEUE_CONNECTION, OrderingPermit, PublishSource, RetainFuture, StorageBackpressure,
+    ClusterError, DELAY_QUEUE_CONNECTION, MessageOrigin, NotAdmitted, OrderingPermit, ReachedLimit, RetainFuture,
+    SpillAllowance, StoragePermit, StorageTarget,
 };
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::Message;
-use rollcall_schema::roster::TenantQuota;
+use rollcall_proto::tenant;
 use rollcall_schema::shard::DelayDetails;
-use rollcall_state::tenants::quota_name;
 
 use super::filter::yield_after_steps;
 use super::internal_session::SessionFence;
-use super::{Backpressure, PublishBatch, Qos2Receipt, RoutedPublish, Router};
-
-/// Why a message was not stored everywhere. Its other subscribers have received it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PublishRefusal {
-    #[error("the full queue of a shared subscription refuses it")]
-    QueueFull,
-    #[error("no more messages can be retained (retained.max_messages, retained.max_bytes)")]
-    RetainedFull,
-    /// Nobody has received it.
-    #[error("no more messages can be delayed (delayed.max_messages, delayed.max_bytes)")]
-    DelayedFull,
-    /// Nobody has received it, unless the quota is one for retained messages.
-    #[error("the tenant has reached its quota {}", quota_name(*.0))]
-    TenantQuota(TenantQuota),
-}
+use super::{PublishBatch, Qos2Receipt, RoutedPublish, Router};
 
 /// A message that a part of the broker publishes.
 pub struct InternalPublish {
@@ -55,7 +39,7 @@ pub(super) enum InternalSender<'a> {
     Broker,
     /// A sink, for as long as it owns its session.
     Sink(&'a SessionFence),
-    /// Delayed messages that are due. They were acknowledged long ago, so they wait for a full disk instead of being refused.
+    /// Delayed messages that are due.
     DelayQueue,
 }
 
@@ -68,15 +52,13 @@ impl InternalSender<'_> {
         }
     }
 
-    fn source(self) -> PublishSource {
+    fn origin_of(self, message: &Message) -> MessageOrigin {
         match self {
-            Self::Broker | Self::Sink(_) => PublishSource::Client,
-            Self::DelayQueue => PublishSource::DelayQueue,
+            // Nobody else may publish on these topics.
+            Self::Broker if tenant::is_derived(&message.topic) => MessageOrigin::Derived,
+            Self::Broker | Self::Sink(_) => MessageOrigin::Publisher,
+            Self::DelayQueue => MessageOrigin::DelayQueue,
         }
-    }
-
-    fn can_be_refused(self) -> bool {
-        self.source() == PublishSource::Client
     }
 }
 
@@ -96,7 +78,7 @@ impl SubmittedPublish {
 }
 
 impl Router {
-    /// Publishes a message as a client would, and waits out any backpressure. With a `client_id`, only that session
+    /// Publishes a message as a client would, and waits while it is held back. With a `client_id`, only that session
     /// gets the message, and the result is `None` if it does not exist.
     ///
     /// # Errors
@@ -124,7 +106,8 @@ impl Router {
     }
 
     /// Publishes messages in order, and returns when a client would have received the last PUBACK or PUBREC. They share
-    /// their commits. The result has the refusal of each, if any.
+    /// their commits. The result has the limit that has refused each, if any. A message that could not be
+    /// retained, or that the queue of one group has refused, has still reached its other subscribers.
     ///
     /// # Errors
     /// Returns an error if one could not be stored for another reason, or if the session of `fence` has been lost.
@@ -132,7 +115,7 @@ impl Router {
         &self,
         messages: Vec<InternalPublish>,
         fence: Option<&SessionFence>,
-    ) -> Result<Vec<Option<PublishRefusal>>, ClusterError> {
+    ) -> Result<Vec<Option<ReachedLimit>>, ClusterError> {
         self.publish_in_order(messages, fence.map_or(InternalSender::Broker, InternalSender::Sink)).await
     }
 
@@ -140,7 +123,7 @@ impl Router {
         &self,
         messages: Vec<InternalPublish>,
         sender: InternalSender<'_>,
-    ) -> Result<Vec<Option<PublishRefusal>>, ClusterError> {
+    ) -> Result<Vec<Option<ReachedLimit>>, ClusterError> {
         let mut submitted = Vec::with_capacity(messages.len());
         for publish in messages {
             submitted.push(self.submit(publish, sender).await?);
@@ -175,28 +158,37 @@ impl Router {
         if !message.retain || publish.delay.is_some() {
             return Ok(SubmittedPublish { publish, retaining: None });
         }
-        self.cluster.shards().wait_for_capacity(self.cluster.shard_of(&message.topic)).await;
-        // Once the message is retained it can no longer be refused, so the room in its tenant's queues is checked now.
-        while sender.can_be_refused()
-            && let Err(backpressure) = self.check_tenant_queues(message)
-        {
-            if let Backpressure::TenantFull(quota) = backpressure {
-                let refusal = Box::pin(ready(Err(ClusterError::TenantQuota(quota))));
-                return Ok(SubmittedPublish { publish, retaining: Some(refusal) });
-            }
-            backpressure.wait_until_cleared().await;
-        }
-        let room = self.cluster.tenants().storage.wait_to_reserve_retained(message, StoragePriority::Refusable).await;
-        let _in_flight = loop {
+        let retaining = loop {
             self.check_fence(sender).await?;
-            match self.cluster.retained().admit(message) {
-                Ok(permit) => break permit,
-                Err(StorageBackpressure::NoRoom(_)) if sender.can_be_refused() => return Err(ClusterError::DiskFull),
-                Err(cause) => Backpressure::from_storage(&self.cluster, cause).wait_until_cleared().await,
+            match self.admit_retained(message, sender.origin_of(message), false, &mut SpillAllowance::default()) {
+                Ok(permit) => break self.cluster.retained().retain(message, sender.connection(), permit, Vec::new()),
+                Err(NotAdmitted::Wait(cause)) => self.hold_back(cause).await,
+                Err(NotAdmitted::Refuse(ReachedLimit::Disk)) => return Err(ReachedLimit::Disk.into()),
+                // The other messages of a batch go on.
+                Err(NotAdmitted::Refuse(limit)) => break Box::pin(ready(Err(limit.into()))),
             }
         };
-        let retaining = self.cluster.retained().retain(message, sender.connection(), room);
         Ok(SubmittedPublish { publish, retaining: Some(retaining) })
+    }
+
+    /// Retains a message without sending it to any subscriber.
+    ///
+    /// # Errors
+    /// If it was refused, or could not be stored.
+    pub async fn retain_silently(&self, message: Message) -> Result<(), ClusterError> {
+        self.submit(message.into(), InternalSender::Broker).await?.wait_until_retained().await.map(drop)
+    }
+
+    /// Admits a message to be retained. With `is_urgent`, it does not wait behind the messages of other publishers.
+    pub(crate) fn admit_retained(
+        &self,
+        message: &Message,
+        origin: MessageOrigin,
+        is_urgent: bool,
+        spill: &mut SpillAllowance,
+    ) -> Result<StoragePermit, NotAdmitted> {
+        let count_copies = &|| self.count_tenant_copies(message);
+        self.cluster.admit(message, origin, StorageTarget::Retained { count_copies, is_urgent }, spill)
     }
 
     /// Waits for a route lease, with which this node knows whether it still owns the session.
@@ -211,17 +203,14 @@ impl Router {
         &self,
         mut submitted: SubmittedPublish,
         sender: InternalSender<'_>,
-    ) -> Result<(RoutedPublish, Option<PublishRefusal>), ClusterError> {
+    ) -> Result<(RoutedPublish, Option<ReachedLimit>), ClusterError> {
         let (permit, refusal) = match submitted.wait_until_retained().await {
-            Err(ClusterError::TooManyRetained) => (None, Some(PublishRefusal::RetainedFull)),
-            Err(ClusterError::TenantQuota(quota)) => (None, Some(PublishRefusal::TenantQuota(quota))),
+            Err(ClusterError::Refused(limit)) => (None, Some(limit)),
             retained => (retained?, None),
         };
         match self.route_when_possible(None, submitted.publish, permit, sender).await {
             // One full tenant must not stop a sink that serves all of them.
-            Err(ClusterError::TenantQuota(quota)) => {
-                Ok((RoutedPublish::default(), Some(PublishRefusal::TenantQuota(quota))))
-            }
+            Err(ClusterError::Refused(limit @ ReachedLimit::Tenant(_))) => Ok((RoutedPublish::default(), Some(limit))),
             routed => Ok((routed?.unwrap_or_default(), refusal)),
         }
     }
@@ -237,12 +226,15 @@ impl Router {
             if matches!(sender, InternalSender::Sink(_)) {
                 self.check_fence(sender).await?;
             }
-            let mut batch = PublishBatch { source: sender.source(), ..PublishBatch::default() };
+            let mut batch = PublishBatch::default();
+            let origin = sender.origin_of(&message);
             let routed = match (&delay, client_id) {
-                (Some(details), _) => self.route_delayed(&mut batch, &message, details).map(Some),
-                (None, Some(client_id)) => self.route_to_session(client_id, &message),
+                (Some(details), _) => self.route_delayed(&mut batch, &message, origin, details).map(Some),
+                (None, Some(client_id)) => self
+                    .route_to_session(&mut batch, client_id, &message, origin, None)
+                    .map(|(routed, has_session)| has_session.then_some(routed)),
                 (None, None) => {
-                    let routed = self.route(&mut batch, &message, receipt, &[]);
+                    let routed = self.route(&mut batch, &message, origin, receipt, &[]);
                     self.flush(&mut batch);
                     yield_after_steps(batch.filter_steps).await;
                     routed.map(Some)
@@ -253,18 +245,19 @@ impl Router {
                     if routed.as_ref().is_some_and(|routed| !routed.has_recipients) && !message.payload.is_empty() {
                         self.accounting.unused_prefixes.record_unmatched(None, &message.publisher, &message.topic);
                     }
-                    routed.iter_mut().zip(permit).for_each(|(routed, permit)| routed.hold_permit(permit));
+                    if let Some(routed) = &mut routed
+                        && let Some(permit) = permit
+                    {
+                        routed.hold_permit(permit);
+                    }
                     return Ok(routed);
                 }
-                Err(Backpressure::Disk(..)) if sender.can_be_refused() => return Err(ClusterError::DiskFull),
-                Err(Backpressure::QueueFull) => return Err(ClusterError::QueueFull),
-                Err(Backpressure::TenantFull(quota)) => {
-                    self.count_quota_refusal(self.cluster.tenant_of(&message.topic).unwrap_or_default(), quota);
-                    return Err(ClusterError::TenantQuota(quota));
-                }
-                Err(backpressure) => {
-                    self.count_backpressure(&backpressure);
-                    backpressure.wait_until_cleared().await;
+                Err(NotAdmitted::Wait(cause)) => self.hold_back(cause).await,
+                Err(NotAdmitted::Refuse(limit)) => {
+                    if let ReachedLimit::Tenant(quota) = limit {
+                        self.count_quota_refusal(self.cluster.tenant_of(&message.topic).unwrap_or_default(), quota);
+                    }
+                    return Err(limit.into());
                 }
             }
         }
@@ -273,11 +266,10 @@ impl Router {
 
 /// Waits until a routed message is confirmed. Returns a shard's refusal, or else the earlier one.
 async fn wait_for_refusal(
-    (mut routed, refusal): (RoutedPublish, Option<PublishRefusal>),
-) -> Result<Option<PublishRefusal>, ClusterError> {
+    (mut routed, refusal): (RoutedPublish, Option<ReachedLimit>),
+) -> Result<Option<ReachedLimit>, ClusterError> {
     match routed.wait_for_confirmation().await {
-        Err(ClusterError::QueueFull) => Ok(Some(PublishRefusal::QueueFull)),
-        Err(ClusterError::TooManyDelayed) => Ok(Some(PublishRefusal::DelayedFull)),
+        Err(ClusterError::Refused(limit)) => Ok(Some(limit)),
         confirmed => confirmed.map(|()| refusal),
     }
 }

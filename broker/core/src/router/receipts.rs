@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_cluster::{ClusterError, DeliveryReceipt};
+use rollcall_cluster::{ClusterError, DeliveryReceipt, ReachedLimit};
 use rollcall_proto::message::Message;
 use rollcall_schema::ids::LogTime;
 use rollcall_schema::shard::{DeliveryEnd, DeliveryEndKind, ShardTargets};
@@ -101,15 +101,19 @@ impl Router {
             };
             match self.publish(None, &Arc::new(message)).await {
                 // A waiting receipt keeps its message stored, so emptying a queue would not free the disk.
-                Err(ClusterError::DiskFull) => self.count_dropped_receipt("a disk is almost full"),
-                Err(ClusterError::TenantQuota(_)) => self.count_dropped_receipt("its tenant is above max_queued_bytes"),
+                Err(ClusterError::Refused(ReachedLimit::Disk)) => self.count_dropped_receipt("a disk is almost full"),
+                Err(ClusterError::Refused(ReachedLimit::Tenant(_))) => {
+                    self.count_dropped_receipt("its tenant is above max_queued_bytes")
+                }
                 routed => unconfirmed.extend(routed?),
             }
         }
         for mut routed in unconfirmed {
             match routed.wait_for_confirmation().await {
                 Ok(()) => self.meters.receipts_published.increment(1),
-                Err(ClusterError::QueueFull) => self.count_dropped_receipt("the full queue of a group rejects it"),
+                Err(ClusterError::Refused(ReachedLimit::GroupQueue)) => {
+                    self.count_dropped_receipt("the full queue of a group rejects it")
+                }
                 Err(error) => return Err(error),
             }
         }

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rollcall_cluster::PublishSource;
+use rollcall_cluster::{MessageOrigin, NotAdmitted, SpillAllowance, WaitCause};
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::QoS;
 use rollcall_util::clock::boottime;
 use tokio::time::timeout;
 
 use super::destinations::PublishDestinations;
-use super::{Backpressure, RoutedPublish, Router};
+use super::{RoutedPublish, Router};
 use crate::accounting::drop_cause::DropCause;
 
 /// How long the redelivery of a closed connection's messages may take.
@@ -48,7 +48,7 @@ impl Router {
         };
         let mut destinations = PublishDestinations::default();
         destinations.add(destination, &delivery.message);
-        if self.dispatch(&delivery.message, destinations, None, PublishSource::Client).is_err() {
+        if self.dispatch_again(&delivery.message, destinations).is_err() {
             return Err(delivery);
         }
         self.meters.reassigned.increment(1);
@@ -71,7 +71,11 @@ impl Router {
                         self.count_drop(&message.publisher, DropCause::NoMember);
                         break;
                     }
-                    Err(backpressure) => backpressure.wait_until_cleared().await,
+                    Err(NotAdmitted::Wait(cause)) => self.cluster.wait_for(cause).await,
+                    Err(NotAdmitted::Refuse(limit)) => {
+                        self.count_refusal(&message, limit);
+                        break;
+                    }
                 }
             }
         }
@@ -79,13 +83,9 @@ impl Router {
 
     /// Routes a message to one member of the shared subscription `share`. Returns `None` if no member is left or the
     /// message has expired.
-    fn route_to_group_member(
-        &self,
-        message: &Arc<Message>,
-        share: &str,
-    ) -> Result<Option<RoutedPublish>, Backpressure> {
+    fn route_to_group_member(&self, message: &Arc<Message>, share: &str) -> Result<Option<RoutedPublish>, NotAdmitted> {
         if !self.cluster.leases().may_route() {
-            return Err(Backpressure::Lease(self.cluster.clone()));
+            return Err(WaitCause::Lease.into());
         }
         if message.is_expired(boottime()) {
             return Ok(None);
@@ -95,6 +95,16 @@ impl Router {
         let Some(destination) = self.choose_member(group, message)? else { return Ok(None) };
         let mut destinations = PublishDestinations::default();
         destinations.add(destination, message);
-        Ok(Some(RoutedPublish::new(true, self.dispatch(message, destinations, None, PublishSource::Client)?)))
+        self.dispatch_again(message, destinations).map(Some)
+    }
+
+    fn dispatch_again(
+        &self,
+        message: &Arc<Message>,
+        member: PublishDestinations,
+    ) -> Result<RoutedPublish, NotAdmitted> {
+        let confirmations =
+            self.dispatch(message, MessageOrigin::Redelivery, member, None, &mut SpillAllowance::default());
+        Ok(RoutedPublish::new(true, confirmations?))
     }
 }

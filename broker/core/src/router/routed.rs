@@ -1,4 +1,4 @@
-//! The results of routing a publish: the confirmations still to wait for, or the backpressure that prevented routing.
+//! The confirmations that a routed publish still waits for.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -7,10 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use rollcall_cluster::forward::NodeLink;
-use rollcall_cluster::{Cluster, ClusterError, OrderingPermit, ShardResponseFuture, StorageBackpressure};
-use rollcall_proto::topic::TopicNameBuf;
-use rollcall_schema::ids::GroupId;
-use rollcall_schema::roster::TenantQuota;
+use rollcall_cluster::{ClusterError, OrderingPermit, ShardResponseFuture};
 use tokio::time::timeout;
 
 /// How long a retained message whose publisher is not waiting may block later ones on its topic.
@@ -92,61 +89,5 @@ impl RoutedPublish {
         }
         self.ordering_permit = None;
         Poll::Ready(Ok(()))
-    }
-}
-
-/// Why a publish cannot be routed now. It has not been sent anywhere, and can be retried after
-/// [`Backpressure::wait_until_cleared`].
-pub enum Backpressure {
-    /// This node has no route lease, so its routing table may be outdated.
-    Lease(Cluster),
-    /// The window of a link is full.
-    Link { link: Arc<NodeLink>, may_be_dropped: bool },
-    /// The queue of a shard is full.
-    Shard(Cluster, GroupId),
-    /// The shard is short of memory until it has written messages to files, and this publisher has added much to them.
-    Spill(Cluster, GroupId),
-    /// The messages that this node has in flight to all shards must first fall to this many bytes.
-    InFlight(Cluster, u64),
-    /// The shard needs a replica whose disk is almost full, or has too little room for this message.
-    Disk(Cluster, GroupId),
-    /// The backlog of the group's queue with this inbox must be read first, with the share of this tenant, if any.
-    UnknownBacklog(Cluster, GroupId, String, String),
-    /// The queue of a group is full, and rejects publishes. The publish must be refused instead of retried.
-    QueueFull,
-    /// What the tenant of this topic has stored must be read first.
-    UnknownTenantStorage(Cluster, TopicNameBuf),
-    /// The tenant has reached this quota. The publish must be refused instead of retried.
-    TenantFull(TenantQuota),
-    /// Filters have worked so long on this publisher's messages that other tasks must get a turn.
-    Yield,
-}
-
-impl Backpressure {
-    pub(crate) fn from_storage(cluster: &Cluster, cause: StorageBackpressure) -> Self {
-        match cause {
-            StorageBackpressure::NoRoom(shard) => Backpressure::Disk(cluster.clone(), shard),
-            StorageBackpressure::TooMuchInFlight { max_bytes } => Backpressure::InFlight(cluster.clone(), max_bytes),
-        }
-    }
-
-    /// Waits until the publish should be retried.
-    pub async fn wait_until_cleared(self) {
-        match self {
-            Backpressure::Lease(cluster) => cluster.leases().wait_for_route_lease().await,
-            Backpressure::Link { link, may_be_dropped } => link.wait_for_capacity(may_be_dropped).await,
-            Backpressure::Shard(cluster, shard) => cluster.shards().wait_for_capacity(shard).await,
-            Backpressure::Spill(cluster, shard) => cluster.shards().wait_for_spill(shard).await,
-            Backpressure::InFlight(cluster, max_bytes) => cluster.shards().wait_for_in_flight_messages(max_bytes).await,
-            Backpressure::Disk(cluster, shard) => cluster.shards().wait_for_disk_space(shard).await,
-            Backpressure::UnknownBacklog(cluster, shard, inbox_id, tenant) => {
-                Box::pin(cluster.shared_queues().estimate_backlog(shard, inbox_id, tenant)).await
-            }
-            Backpressure::UnknownTenantStorage(cluster, topic) => {
-                Box::pin(cluster.tenants().storage.refresh(&topic)).await
-            }
-            Backpressure::QueueFull | Backpressure::TenantFull(_) => {}
-            Backpressure::Yield => tokio::task::yield_now().await,
-        }
     }
 }

@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use rollcall_cluster::{StoragePriority, StorageRefusal};
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Message;
 use rollcall_proto::tenant::{self, TENANT_PREFIX};
 use rollcall_schema::roster::TenantQuota;
-use rollcall_schema::shard::ShardTargets;
 use rollcall_state::tenants::{TENANTS_SECTION, quota_name};
 
-use super::{Backpressure, Router};
+use super::Router;
 
 /// The minimum time between two log lines about reached quotas.
 const QUOTA_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -20,36 +18,13 @@ impl Router {
         self.cluster.has_tenants()
     }
 
-    /// Counts a message towards the queues of its tenant, if it has one.
-    pub(super) fn reserve_tenant_queues(
-        &self,
-        message: &Message,
-        inboxes: &[ShardTargets],
-    ) -> Result<(), Backpressure> {
-        let is_accepted = message.retained_index != 0 || tenant::is_derived(&message.topic);
-        let priority = if is_accepted { StoragePriority::Accepted } else { StoragePriority::Refusable };
-        let reserved = self.cluster.tenants().storage.reserve_queued(message, inboxes, priority);
-        reserved.map_err(|refusal| self.to_backpressure(message, refusal))
-    }
-
-    /// Checks that the tenant of a retained message has room to queue it. Nothing is counted.
-    pub(crate) fn check_tenant_queues(&self, message: &Message) -> Result<(), Backpressure> {
-        let count_copies = || {
-            let routes = self.topic_routes(&message.topic);
-            let inboxes = routes.inbox_targets.for_message(message);
-            let targets = inboxes.iter().flat_map(|shard| &shard.targets);
-            let sessions = targets.filter(|target| tenant::name_in(&target.client_id).is_some()).count();
-            (sessions + routes.shared_groups.iter().filter(|group| group.queues_for_tenant(message)).count()) as u64
-        };
-        let checked = self.cluster.tenants().storage.check_queued(message, count_copies);
-        checked.map_err(|refusal| self.to_backpressure(message, refusal))
-    }
-
-    pub(super) fn to_backpressure(&self, message: &Message, refusal: StorageRefusal) -> Backpressure {
-        match refusal {
-            StorageRefusal::Full(quota) => Backpressure::TenantFull(quota),
-            StorageRefusal::Unknown => Backpressure::UnknownTenantStorage(self.cluster.clone(), message.topic.clone()),
-        }
+    /// Returns how many of its tenant's queues would get a copy of a message.
+    pub(super) fn count_tenant_copies(&self, message: &Message) -> u64 {
+        let routes = self.topic_routes(&message.topic);
+        let inboxes = routes.inbox_targets.for_message(message);
+        let targets = inboxes.iter().flat_map(|shard| &shard.targets);
+        let sessions = targets.filter(|target| tenant::name_in(&target.client_id).is_some()).count();
+        (sessions + routes.shared_groups.iter().filter(|group| group.queues_for_tenant(message)).count()) as u64
     }
 
     /// Returns the full id of the client that a topic addresses. `find` gets the topic, and returns the id, as their tenant sees them.

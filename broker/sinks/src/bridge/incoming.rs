@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use rollcall_cluster::ClusterError;
+use rollcall_cluster::{ClusterError, ReachedLimit};
 use rollcall_core::accounting::drop_cause::DropCause;
 use rollcall_core::router::internal_session::SessionFence;
-use rollcall_core::router::{InternalPublish, PublishRefusal, Router};
+use rollcall_core::router::{InternalPublish, Router};
 use rollcall_proto::message::Message;
 use rollcall_proto::packet::{
     Ack, Packet, PacketId, Publish, QoS, RetainHandling, SubAck, Subscribe, SubscribeOptions,
@@ -109,13 +109,14 @@ impl InboundForwarder {
         let count = messages.len() as u64;
         for refusal in self.router.publish_all(messages, Some(&self.fence)).await?.into_iter().flatten() {
             match refusal {
-                PublishRefusal::QueueFull => return Err(ClusterError::QueueFull),
-                PublishRefusal::DelayedFull => return Err(ClusterError::TooManyDelayed),
+                ReachedLimit::GroupQueue | ReachedLimit::Delayed | ReachedLimit::Disk | ReachedLimit::PacketEvents => {
+                    return Err(refusal.into());
+                }
                 // Waiting would not help, and would hold up all other topics.
-                PublishRefusal::RetainedFull => {
+                ReachedLimit::Retained | ReachedLimit::State => {
                     self.router.count_drop(self.receipts.client_id(), DropCause::RetainedFull)
                 }
-                PublishRefusal::TenantQuota(_) => {
+                ReachedLimit::Tenant(_) => {
                     self.ingress.lock().missed += 1;
                     self.router.count_drop(self.receipts.client_id(), DropCause::TenantQuota);
                 }

@@ -171,7 +171,7 @@ impl SinkBacklog for KafkaBacklog {
         journal: &SinkJournal,
     ) -> Result<(), OperationError> {
         let content = StoredContent::from_message(&queued.item.record, &self.format);
-        journal.store_dead_letter(queued.item.record.id.clone(), StoredItem::new(queued, content)).await
+        journal.store_dead_letter(queued.item.record.id.clone(), StoredItem::new(queued, content), None).await
     }
 
     async fn save(

@@ -161,7 +161,7 @@ impl PullSubscription {
             let queued = QueuedItem::from_stored(record, attempts, first_tried, 0, reason.to_owned());
             items.push((event_item_name(seq), StoredItem::new(&queued, StoredContent::from_event(&queued.item.event))));
         }
-        try_join_all(items.into_iter().map(|(name, stored)| journal.store_dead_letter(name, stored))).await?;
+        try_join_all(items.into_iter().map(|(name, stored)| journal.store_dead_letter(name, stored, None))).await?;
         Ok(dead_lettered)
     }
 

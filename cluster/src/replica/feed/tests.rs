@@ -246,3 +246,18 @@ fn events_stay_in_memory_until_next_segment_exists() {
     assert_eq!(feed.recent.read().len(), 10);
     assert_eq!(read_seqs(&open_feed(&dir, 10, 10_000), 0, 1000), seqs(1..=1000));
 }
+
+#[test]
+fn large_events_are_limited_by_their_size_in_memory_and_on_disk() {
+    let dir = TempDir::new().unwrap();
+    let feed = EventFeed::new(EventLog::open(dir.path(), EventLogOptions::default()).unwrap(), 1_000, 1_000);
+    let large = |seq| LifecycleEvent { username: Some("u".repeat(60_000)), ..event(seq) };
+    feed.append((1..=500).map(large).collect()).unwrap();
+    assert!(feed.has_too_many_unwritten());
+    assert!(feed.read(Seq(0), 500).unwrap().len() < 20);
+    feed.write_backlog().unwrap();
+    assert!(!feed.has_too_many_unwritten() && feed.recent.read().len() < 40);
+    assert!((MIN_DISK_BYTES / 2..=MIN_DISK_BYTES).contains(&feed.log.size_bytes()));
+    assert_eq!(feed.read(Seq(0), 1).unwrap()[0].event.seq, feed.first().0);
+    assert_eq!(feed.last(), Seq(500));
+}

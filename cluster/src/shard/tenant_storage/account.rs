@@ -9,8 +9,6 @@ use rollcall_schema::node::StoredByTenant;
 use rollcall_state::tenants::TenantQuotas;
 use tokio::sync::watch;
 
-use super::StorageRefusal;
-
 /// For this long, a reading is enough to refuse a message. So a flood at a full quota causes ten readings a second.
 const FRESH_READING_AGE: Duration = Duration::from_millis(100);
 const IDLE_TIME: Duration = Duration::from_secs(600);
@@ -25,7 +23,7 @@ pub(super) struct Allowance {
 
 #[derive(Debug)]
 pub(super) struct StorageAccount {
-    /// With the generation of the registry from which they were read.
+    /// Those in the registry, with the generation from which they were read.
     pub quotas: Option<(u64, TenantQuotas)>,
     by_shard: BTreeMap<GroupId, StoredByTenant>,
     /// The sum of `by_shard`. `None` before the first reading.
@@ -61,26 +59,26 @@ impl StorageAccount {
         }
     }
 
-    /// Returns whether `cost` fits into the quota on the `figure`.
+    /// Returns whether `cost` fits into the quota on the `figure`, or `None` if only a new reading can tell.
     pub fn has_room(
         &mut self,
         figure: fn(StoredByTenant) -> u64,
         cost: StoredByTenant,
         Allowance { limit, step }: Allowance,
         now: BootTime,
-    ) -> Result<bool, StorageRefusal> {
+    ) -> Option<bool> {
         self.used_at = now;
-        let stored = figure(self.stored.ok_or(StorageRefusal::Unknown)?);
+        let stored = figure(self.stored?);
         let admitted = figure(self.admitted);
         let cost = figure(cost);
         let is_fresh = now < self.fresh_until;
         // Directly after a reading, one message may be larger than a step. It could otherwise never be stored.
         let is_within_step = admitted + cost <= step || (is_fresh && admitted <= step);
         if is_within_step && stored + admitted + cost <= limit {
-            return Ok(true);
+            return Some(true);
         }
         // What was admitted may have replaced other messages, or be delivered by now, so only a reading can refuse.
-        if is_fresh && stored + cost > limit { Ok(false) } else { Err(StorageRefusal::Unknown) }
+        (is_fresh && stored + cost > limit).then_some(false)
     }
 
     pub fn charge(&mut self, cost: StoredByTenant, shards: impl IntoIterator<Item = GroupId>) {
@@ -120,6 +118,7 @@ impl StorageAccount {
         self.fresh_until = now + FRESH_READING_AGE;
         self.admitted.retained_messages -= included.retained_messages;
         self.admitted.retained_bytes -= included.retained_bytes;
+        self.admitted.retained_topic_bytes -= included.retained_topic_bytes;
         self.admitted.queued_bytes -= included.queued_bytes;
     }
 
@@ -132,6 +131,7 @@ pub(super) fn sum(parts: impl IntoIterator<Item = StoredByTenant>) -> StoredByTe
     parts.into_iter().fold(StoredByTenant::default(), |total, part| StoredByTenant {
         retained_messages: total.retained_messages + part.retained_messages,
         retained_bytes: total.retained_bytes + part.retained_bytes,
+        retained_topic_bytes: total.retained_topic_bytes + part.retained_topic_bytes,
         queued_bytes: total.queued_bytes + part.queued_bytes,
     })
 }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     fn offer(account: &mut StorageAccount, cost: u64, millis: u64) -> Option<bool> {
-        let has_room = account.has_room(|stored| stored.queued_bytes, bytes(cost), ALLOWANCE, at(millis)).ok()?;
+        let has_room = account.has_room(|stored| stored.queued_bytes, bytes(cost), ALLOWANCE, at(millis))?;
         if has_room {
             account.charge(bytes(cost), [GroupId(1)]);
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rollcall_proto::time::BootTime;
+use rollcall_util::bucket::{BucketRate, TokenBucket};
 
 /// A share above the equal one lapses after this time, unless the other nodes have answered again.
 const SHARE_LIFETIME: Duration = Duration::from_secs(1);
@@ -14,8 +15,8 @@ const AVERAGING_SECS: f64 = 0.5;
 #[derive(Debug, Default)]
 pub(super) struct RateMeter {
     per_second: Option<u64>,
-    /// What was spent and is not refilled yet. A burst of one second's share is free, and anything above that is a debt.
-    spent: f64,
+    /// A burst of one second's share is free, and anything above that is a debt.
+    bucket: TokenBucket,
     updated_at: BootTime,
     /// The moving average of the share that is used, as of `updated_at`.
     average_use: f64,
@@ -29,12 +30,8 @@ impl RateMeter {
     pub fn set_rate(&mut self, per_second: Option<u64>) {
         let scale = self.per_second.zip(per_second).map_or(0.0, |(old, new)| old as f64 / new.max(1) as f64);
         if per_second != self.per_second {
-            *self = RateMeter {
-                per_second,
-                spent: self.spent * scale,
-                updated_at: self.updated_at,
-                ..RateMeter::default()
-            };
+            self.bucket.rescale(|spent| spent * scale);
+            *self = RateMeter { per_second, bucket: self.bucket, ..RateMeter::default() };
         }
     }
 
@@ -44,13 +41,11 @@ impl RateMeter {
         let amount = units as f64 / per_second.max(1) as f64;
         let share = if now < self.share_expires_at { self.share.max(equal_share) } else { equal_share };
         self.average_use = self.average_use_at(now) + amount / AVERAGING_SECS;
-        self.spent = (self.spent - share * now.since(self.updated_at).as_secs_f64()).max(0.0) + amount;
         self.updated_at = self.updated_at.max(now);
-        if self.spent <= share {
-            return Duration::ZERO;
+        let wait = self.bucket.take(amount, BucketRate { burst: share, per_second: share }, now);
+        if !wait.is_zero() {
+            self.throttled_until = now + wait + THROTTLE_MEMORY;
         }
-        let wait = Duration::from_secs_f64(self.spent / share - 1.0);
-        self.throttled_until = now + wait + THROTTLE_MEMORY;
         wait
     }
 

@@ -1,7 +1,7 @@
 //! The queue of delayed messages, ordered by the log time at which they are due.
 //!
 //! 1. `DelayMessage` stores a message.
-//! 2. `AdvanceDelayed` *claims* the first messages that are due. The shard's leader publishes only claimed ones, and
+//! 2. `AdvanceDelayed` *claims* some messages that are due. The shard's leader publishes only claimed ones, and
 //!    `CancelDelayed` removes only others. So a message that was cancelled is never published.
 //! 3. The next `AdvanceDelayed` removes those that the leader has published. A new leader continues with the same claim.
 
@@ -52,6 +52,8 @@ pub(super) struct DelayQueue {
     totals_by_holder: SortedMap<DelayedHolder, BodyTotals>,
     /// The messages up to this one are claimed. New ones are due after the shard's time, and so sort after it.
     pub claimed_up_to: Option<DelayedId>,
+    /// The messages that were claimed one by one.
+    pub claimed: SortedMap<DelayedId, ()>,
 }
 
 fn body_len(id: DelayedId, bodies: &BodyStore) -> usize {
@@ -79,7 +81,8 @@ impl DelayQueue {
 
     pub fn records(&self) -> impl Iterator<Item = DelayedRecord> {
         self.iter().map(|(id, holder)| {
-            let record = DelayedRecord { id: Some(id.into()), ..DelayedRecord::default() };
+            let is_claimed = self.claimed.get(&id).is_some();
+            let record = DelayedRecord { id: Some(id.into()), is_claimed, ..DelayedRecord::default() };
             match holder {
                 DelayedHolder::Tenant(tenant) => DelayedRecord { tenant: tenant.to_string(), ..record },
                 DelayedHolder::Clients(slot) => DelayedRecord { publisher_slot: slot.0, ..record },
@@ -88,7 +91,7 @@ impl DelayQueue {
     }
 
     fn is_claimed(&self, id: DelayedId) -> bool {
-        Some(id) <= self.claimed_up_to
+        Some(id) <= self.claimed_up_to || self.claimed.get(&id).is_some()
     }
 
     fn has_room(&self, len: usize, holder: &DelayedHolder, limits: DelayedLimits) -> bool {
@@ -114,6 +117,7 @@ impl DelayQueue {
     /// Removes a message and releases its body. Returns whether it existed.
     fn remove(&mut self, id: DelayedId, bodies: &mut BodyStore) -> bool {
         let Some(holder) = self.messages.remove(&id) else { return false };
+        self.claimed.remove(&id);
         let len = body_len(id, bodies);
         self.totals.subtract(len);
         self.totals_by_holder.update_or_default(&holder, || None, |totals| totals.subtract(len));
@@ -139,6 +143,7 @@ impl DelayQueue {
         }
         assert_eq!(expected, self.totals_by_holder);
         assert!(self.claimed_up_to.is_none_or(|claimed| claimed.due_at <= time));
+        assert!(self.claimed.keys().all(|id| id.due_at <= time && self.messages.get(id).is_some()));
     }
 }
 
@@ -165,9 +170,14 @@ impl Shard {
     /// Removes the messages that have been published, and claims the next ones that are due. The outcome counts the former.
     pub(super) fn advance_delayed(&mut self, advance: &AdvanceDelayed) -> shard_outcome::Kind {
         let published_up_to = advance.published_up_to.map(DelayedId::from).min(self.delayed.claimed_up_to);
-        let published: Vec<_> = self.delayed.ids().take_while(|id| Some(*id) <= published_up_to).collect();
-        for id in &published {
-            self.delayed.remove(*id, &mut self.bodies);
+        let mut published: Vec<_> = self.delayed.ids().take_while(|id| Some(*id) <= published_up_to).collect();
+        published.extend(advance.published.iter().copied().map(DelayedId::from));
+        published.retain(|id| self.delayed.is_claimed(*id) && self.delayed.remove(*id, &mut self.bodies));
+        for id in advance.claimed.iter().copied().map(DelayedId::from) {
+            // The leader has chosen them before this entry, so some may have been cancelled since.
+            if id.due_at <= self.time && self.delayed.messages.get(&id).is_some() {
+                self.delayed.claimed.insert(id, ());
+            }
         }
         let due = self.delayed.ids().take_while(|id| id.due_at <= self.time);
         let last_due = due.take(advance.max_claimed as usize).last();
@@ -208,9 +218,19 @@ impl Shard {
         rest.map(|(id, holder)| (*id, holder.tenant().cloned(), self.bodies.to_ref(id.body_id))).collect()
     }
 
+    /// Iterates in order over the messages after `after` that are due at the shard's time, each with its tenant.
+    ///
+    /// A message that is stored later sorts after all of these, so a caller can continue where it has stopped.
+    pub fn due_delayed(&self, after: Option<DelayedId>) -> impl Iterator<Item = (DelayedId, Option<&Tenant>)> {
+        let rest = self.delayed.messages.range_from(after.as_ref().map_or(Bound::Unbounded, Bound::Excluded));
+        rest.take_while(|(id, _)| id.due_at <= self.time).map(|(id, holder)| (*id, holder.tenant()))
+    }
+
     /// Returns the delayed messages that the leader must publish, in order.
     pub fn claimed_delayed(&self) -> Vec<(DelayedId, BodyRef)> {
-        let claimed = self.delayed.ids().take_while(|id| self.delayed.is_claimed(*id));
-        claimed.map(|id| (id, self.bodies.to_ref(id.body_id))).collect()
+        let up_to = self.delayed.claimed_up_to;
+        let first = self.delayed.ids().take_while(|id| Some(*id) <= up_to);
+        let later = self.delayed.claimed.keys().copied().filter(|id| Some(*id) > up_to);
+        first.chain(later).map(|id| (id, self.bodies.to_ref(id.body_id))).collect()
     }
 }

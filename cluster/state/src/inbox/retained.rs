@@ -16,9 +16,10 @@ use super::effects::{ShardEffects, done};
 use super::origins::HandoffCommandKind;
 use super::topic_scan::{ScanStep, scan_step};
 
-/// The maximum number of topics examined for one page, so that a filter with few matches cannot block the shard for
-/// long.
-const MAX_TOPICS_SCANNED: usize = 10_000;
+/// How much text is examined for one page, so that a filter with few matches cannot block the shard for long.
+const MAX_SCANNED_BYTES: usize = 1 << 20;
+/// The step to a topic takes as long as this much text.
+const SCANNED_BYTES_PER_TOPIC: usize = 256;
 
 /// A retained message that matches a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -116,11 +117,11 @@ impl Shard {
         let mut start = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.to_owned()));
         'seek: loop {
             for (topic, id) in self.retained_topics.body_ids.range_from::<str>(start.as_ref().map(String::as_str)) {
-                if page.items.len() >= limit || scanned >= MAX_TOPICS_SCANNED {
+                if page.items.len() >= limit || scanned >= MAX_SCANNED_BYTES {
                     page.next_cursor = last;
                     return page;
                 }
-                scanned += 1;
+                scanned += SCANNED_BYTES_PER_TOPIC + topic.len() + filter.len();
                 last = Some(topic.clone());
                 match scan_step(filter, topic) {
                     ScanStep::Match if mark.is_some_and(|mark| *id >= mark) => {}
@@ -156,6 +157,15 @@ impl Shard {
     /// Returns the number of topics that have a retained message.
     pub fn retained_count(&self) -> usize {
         self.retained_topics.body_ids.len()
+    }
+
+    pub fn has_retained(&self, topic: &str) -> bool {
+        self.retained_topics.body_ids.get(topic).is_some()
+    }
+
+    /// Returns the [cost](crate::cost) of the retained topics.
+    pub fn retained_topic_bytes(&self) -> u64 {
+        self.retained_topics.cost_bytes
     }
 
     /// Iterates over the retained topics that have a control character or a noncharacter.

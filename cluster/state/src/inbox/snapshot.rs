@@ -212,6 +212,9 @@ impl Shard {
             add_body_ref(&mut shard.bodies, id.body_id)?;
             let holder = DelayedHolder::new(Tenant::parse(&record.tenant).ok(), record.publisher_slot);
             shard.delayed.insert(id.into(), holder, &mut shard.bodies);
+            if record.is_claimed {
+                shard.delayed.claimed.insert(id.into(), ());
+            }
         }
         if shard.bodies.iter().any(|(_, body)| body.ref_count == 0) {
             return Err(SnapshotDecodeError::Inconsistent("unreferenced message body"));

@@ -8,6 +8,7 @@ use rollcall_proto::tenant::{self, Tenant};
 use rollcall_schema::node::StoredByTenant;
 
 use super::{Inbox, Shard};
+use crate::cost::retained_topic_bytes;
 use crate::shared_group::tenant_of_inbox;
 use crate::sorted_map::SortedMap;
 
@@ -26,6 +27,7 @@ impl StorageByTenant {
         self.update(tenant::name_in(topic), |stored| {
             stored.retained_messages += 1;
             stored.retained_bytes += bytes;
+            stored.retained_topic_bytes += retained_topic_bytes(topic);
         });
     }
 
@@ -33,6 +35,7 @@ impl StorageByTenant {
         self.update(tenant::name_in(topic), |stored| {
             stored.retained_messages -= 1;
             stored.retained_bytes -= bytes;
+            stored.retained_topic_bytes -= retained_topic_bytes(topic);
         });
     }
 
@@ -87,6 +90,8 @@ impl Shard {
         for (topic, id) in self.retained_topics.body_ids.iter() {
             expected.add_retained(topic, self.bodies.get(*id).map_or(0, |body| body.len.into()));
         }
+        let topic_costs = self.retained_topics.body_ids.keys().map(|topic| retained_topic_bytes(topic));
+        assert_eq!(self.retained_topics.cost_bytes, topic_costs.sum::<u64>(), "cost of the retained topics");
         for (tenant, totals) in self.delayed.totals_by_tenant() {
             expected.add_delayed(tenant, totals.bytes);
         }

@@ -6,6 +6,7 @@ use rollcall_proto::topic::is_disallowed_character;
 use rollcall_schema::ids::LogTime;
 
 use super::bodies::{BodyStore, StoredBody};
+use crate::cost::retained_topic_bytes;
 use crate::sorted_map::SortedMap;
 
 /// The topics that have a retained message. Each holds one reference to its body.
@@ -19,6 +20,8 @@ pub(super) struct RetainedTopics {
     pub with_disallowed_characters: SortedMap<Arc<str>, ()>,
     /// The total size of all retained messages.
     pub bytes: u64,
+    /// The [cost](crate::cost) of the topics.
+    pub cost_bytes: u64,
 }
 
 impl RetainedTopics {
@@ -26,6 +29,7 @@ impl RetainedTopics {
     pub fn insert(&mut self, topic: Arc<str>, body: u64, bodies: &mut BodyStore) {
         if let Some(&StoredBody { expires_at, len, .. }) = bodies.get(body) {
             self.bytes += u64::from(len);
+            self.cost_bytes += retained_topic_bytes(&topic);
             bodies.tenants.add_retained(&topic, len.into());
             if expires_at != LogTime::NEVER {
                 self.expiring.insert((expires_at, topic.clone()), ());
@@ -43,6 +47,7 @@ impl RetainedTopics {
         self.with_disallowed_characters.remove(topic);
         if let Some(&StoredBody { expires_at, len, .. }) = bodies.get(body) {
             self.bytes -= u64::from(len);
+            self.cost_bytes -= retained_topic_bytes(topic);
             bodies.tenants.remove_retained(topic, len.into());
             if expires_at != LogTime::NEVER {
                 self.expiring.remove(&(expires_at, topic.clone()));

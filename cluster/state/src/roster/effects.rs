@@ -90,6 +90,8 @@ pub struct QueueChange {
 pub struct RosterEffects {
     /// New lifecycle events, in order.
     pub events: Vec<LifecycleEvent>,
+    /// The size of the names that the events about subscriptions repeat.
+    pub repeated_name_bytes: u64,
     pub route_changes: Vec<RouteChange>,
     pub queue_changes: Vec<QueueChange>,
     /// The shared subscriptions that a persistent member has joined, but that a limit has left without a queue.

@@ -5,9 +5,15 @@ use rollcall_schema::roster::{
     Claim, ConnectedEvent, ConnectionRefused, DisconnectedEvent, LifecycleEvent, NodeRecord, Reason, lifecycle_event,
 };
 
-use super::effects::ProposingNode;
+use super::effects::{ProposingNode, RosterEffects};
 use super::presence::registered_name;
 use super::session::{ConnectionEnd, RosterSession};
+
+/// How much the subscription events of one batch may repeat of their sessions' names. Nodes make their batches much smaller, but
+/// the log of version 0.4 can have one whose events no node has the memory for.
+const MAX_REPEATED_NAME_BYTES: u64 = 32 << 20;
+/// Beyond that, the events have only this much of a username.
+const SHORTENED_USERNAME_BYTES: usize = 64;
 
 /// The MQTT address and name of the node that an event is attributed to.
 #[derive(Debug, Clone)]
@@ -104,10 +110,36 @@ pub(super) fn disconnected_event(
     session_event(client_id, session, node_label, body)
 }
 
+/// Adds an event about one subscription of `session`.
+pub(super) fn push_subscription_event(
+    client_id: &ClientId,
+    session: &RosterSession,
+    proposer: &ProposingNode,
+    body: lifecycle_event::Body,
+    effects: &mut RosterEffects,
+) {
+    effects.repeated_name_bytes += session.name_bytes(client_id);
+    let mut username = session.peer.username();
+    if effects.repeated_name_bytes > MAX_REPEATED_NAME_BYTES {
+        username = username.map(|name| &name[..name.floor_char_boundary(SHORTENED_USERNAME_BYTES)]);
+    }
+    effects.events.push(event_with_username(client_id, session, username, proposer.into(), body));
+}
+
 /// Builds an event about the current connection of `session`.
 pub(super) fn session_event(
     client_id: &ClientId,
     session: &RosterSession,
+    node_label: EventNodeLabel,
+    body: lifecycle_event::Body,
+) -> LifecycleEvent {
+    event_with_username(client_id, session, session.peer.username(), node_label, body)
+}
+
+fn event_with_username(
+    client_id: &ClientId,
+    session: &RosterSession,
+    username: Option<&str>,
     node_label: EventNodeLabel,
     body: lifecycle_event::Body,
 ) -> LifecycleEvent {
@@ -116,7 +148,7 @@ pub(super) fn session_event(
         epoch: session.epoch.0,
         node_address: node_label.address,
         node_name: node_label.name,
-        username: session.peer.username().map(Into::into),
+        username: username.map(Into::into),
         peername: session.peer.peername().into(),
         body: Some(body),
         ..LifecycleEvent::default()

@@ -18,7 +18,7 @@ use super::upgrade::FEATURES_SECTION;
 /// The lowest level at which a node serves. It is that of the oldest version that can be a peer.
 pub const MIN_LEVEL: u32 = 18;
 /// The highest level that this version supports.
-pub const MAX_SUPPORTED_LEVEL: u32 = 18;
+pub const MAX_SUPPORTED_LEVEL: u32 = 19;
 
 // Each of the following constants is the level at which `apply` has changed. Stored logs depend on them.
 
@@ -72,6 +72,8 @@ pub(crate) const REGISTRY_TRANSACTIONS: u32 = BODY_FILES;
 pub(crate) const RECOVERY_GENERATIONS: u32 = 18;
 /// The feature level from which the event of a refused claim names the limit that was reached.
 pub(crate) const NAMED_LIMITS: u32 = RECOVERY_GENERATIONS;
+/// The feature level from which delayed messages are claimed one by one, so that tenants can take turns.
+pub const DELAYED_TURNS: u32 = 19;
 
 /// The entry of [`FEATURES_SECTION`] that marks a cluster which was recovered below [`UNIQUE_IDS`].
 const UNIQUE_IDS_ENTRY: &str = "unique-ids";

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use rollcall_schema::roster::{SetRegistryEntry, roster_outcome};
 
 use super::effects::conflict;
+use crate::cost::registry_entry_bytes;
 use crate::sorted_map::SortedMap;
 
 /// Separates the section from the name in a key. Section names cannot contain it.
@@ -19,12 +20,15 @@ pub(super) const CONCURRENT_CHANGE: &str = "another has changed it meanwhile: lo
 
 /// The registry's values, by section and name. It is copy-on-write, so a clone is cheap.
 #[derive(Debug, Clone, Default)]
-pub struct Registry(SortedMap<Arc<str>, Bytes>);
+pub struct Registry {
+    values: SortedMap<Arc<str>, Bytes>,
+    cost_bytes: u64,
+}
 
 impl Registry {
     /// Returns the value of a registry entry.
     pub fn get(&self, section: &str, name: &str) -> Option<&Bytes> {
-        self.0.get(&*registry_key(section, name))
+        self.values.get(&*registry_key(section, name))
     }
 
     /// Iterates over the names and values in a registry section, in name order, starting after `after`.
@@ -36,7 +40,7 @@ impl Registry {
         let prefix = registry_key(section, "");
         let start = registry_key(section, after.unwrap_or_default());
         let start = if after.is_some() { Bound::Excluded(&*start) } else { Bound::Included(&*start) };
-        let rest = self.0.range_from(start);
+        let rest = self.values.range_from(start);
         rest.map_while(move |(key, value)| Some((key.strip_prefix(&*prefix)?, value)))
     }
 
@@ -52,19 +56,22 @@ impl Registry {
             ]);
             let longer = spellings.iter().flat_map(|start| cases.iter().map(move |next| format!("{start}{next}")));
             let begins_a_key = |start: &String| {
-                self.0.range_from(Bound::Included(&**start)).next().is_some_and(|(key, _)| key.starts_with(&**start))
+                self.values
+                    .range_from(Bound::Included(&**start))
+                    .next()
+                    .is_some_and(|(key, _)| key.starts_with(&**start))
             };
             spellings = longer.filter(begins_a_key).collect();
             if spellings.is_empty() {
                 break;
             }
         }
-        spellings.iter().filter_map(|key| self.0.get(&**key)).collect()
+        spellings.iter().filter_map(|key| self.values.get(&**key)).collect()
     }
 
     /// Returns all registry entries as snapshot records.
     pub(super) fn records(&self) -> impl Iterator<Item = SetRegistryEntry> + '_ {
-        self.0.iter().filter_map(|(key, value)| {
+        self.values.iter().filter_map(|(key, value)| {
             let (section, name) = key.split_once(KEY_SEPARATOR)?;
             let section = section.into();
             let name = name.into();
@@ -74,16 +81,30 @@ impl Registry {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.0.len()
+        self.values.len()
     }
 
     /// Sets or removes an entry, and returns its previous value.
     pub(super) fn set(&mut self, section: &str, name: &str, value: Option<Bytes>) -> Option<Bytes> {
         let key = registry_key(section, name);
-        match value {
-            Some(value) => self.0.insert(key.into(), value),
-            None => self.0.remove(&*key),
-        }
+        self.cost_bytes += registry_entry_bytes(section, name, value.as_deref());
+        let before = match value {
+            Some(value) => self.values.insert(key.into(), value),
+            None => self.values.remove(&*key),
+        };
+        self.cost_bytes -= registry_entry_bytes(section, name, before.as_deref());
+        before
+    }
+
+    pub(super) fn cost_bytes(&self) -> u64 {
+        self.cost_bytes
+    }
+
+    /// Panics if the cost disagrees with the entries.
+    pub(super) fn check_invariants(&self) {
+        let entries = self.values.iter().filter_map(|(key, value)| Some((key.split_once(KEY_SEPARATOR)?, value)));
+        let costs = entries.map(|((section, name), value)| registry_entry_bytes(section, name, Some(value)));
+        assert_eq!(self.cost_bytes, costs.sum::<u64>(), "cost of the registry");
     }
 
     /// Returns the outcome of a command that must be refused.

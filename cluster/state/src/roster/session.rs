@@ -10,6 +10,7 @@ use rollcall_schema::roster::{Claim, Reason, Release, SessionWill, TakeoverKind}
 use super::effects::{ProposingNode, RouteChange};
 use super::peer::PeerInfo;
 use super::subscription_map::SubscriptionMap;
+use crate::cost;
 use crate::page_map::PageEntry;
 
 /// The session expiry interval that means "never expires" [MQTT 5.0 §3.1.2.11.2].
@@ -87,6 +88,16 @@ impl RosterSession {
     /// Returns the message size of the connection's will, or 0 if it has none.
     pub(super) fn will_bytes(&self) -> u64 {
         self.will.as_ref().map_or(0, |will| will.message.len() as u64)
+    }
+
+    /// Returns the size of the names that each of its events repeats.
+    pub fn name_bytes(&self, client_id: &str) -> u64 {
+        cost::name_bytes(client_id, self.peer.username())
+    }
+
+    /// Returns its [cost](crate::cost), without its subscriptions.
+    pub fn cost_bytes(&self, client_id: &str) -> u64 {
+        cost::session_bytes(1, self.name_bytes(client_id), self.will_bytes())
     }
 
     /// Creates the session for a granted claim. If one is `resumed`, its incarnation and subscriptions carry over.

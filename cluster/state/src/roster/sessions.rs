@@ -14,6 +14,7 @@ pub use index::TenantSessions;
 
 use super::effects::RouteChange;
 use super::session::{RosterSession, SessionEntry, SessionOwner};
+use crate::cost;
 use crate::page_map::PageMap;
 use index::SessionCounts;
 
@@ -138,6 +139,17 @@ impl SessionTable {
     /// Returns the total message size of the wills of open connections.
     pub(super) fn will_bytes(&self) -> u64 {
         self.counts.will_bytes
+    }
+
+    /// Returns the [cost](crate::cost) of all sessions, with their subscriptions and their wills.
+    pub(super) fn cost_bytes(&self) -> u64 {
+        let SessionCounts { name_bytes, will_bytes, subscription_bytes, .. } = self.counts;
+        cost::session_bytes(self.count() as u64, name_bytes, will_bytes) + subscription_bytes
+    }
+
+    /// Returns the size of the names that each event of a client repeats.
+    pub fn name_bytes_of(&self, client_id: &ClientId) -> u64 {
+        self.get(client_id).map_or(0, |session| session.name_bytes(client_id))
     }
 
     /// Returns an epoch that is at least as high as all that a client id without a session has had.

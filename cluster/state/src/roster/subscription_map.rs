@@ -5,24 +5,12 @@ use std::sync::Arc;
 
 use rollcall_schema::roster::SubscriptionOptions;
 
+use crate::cost::{SUBSCRIPTION_BYTES, subscription_cost_bytes};
 use crate::flat_map::FlatMap;
 use crate::sorted_map::SortedMap;
 
 /// The maximum number of subscriptions in a flat map. Beyond that, an insertion would move too much memory.
 const MAX_FLAT_SUBSCRIPTIONS: usize = 32;
-/// The memory of a filter's route, and of its entries in the session and in the route.
-const BYTES_PER_FILTER: u64 = 768;
-/// The memory of one node in the topic trie.
-const BYTES_PER_TOPIC_LEVEL: u64 = 64;
-
-/// Estimates the memory, in bytes, that a subscription takes on each node.
-///
-/// `apply` enforces limits with this number, so changing the formula needs a new feature level.
-pub fn subscription_cost_bytes(filter: &str) -> u64 {
-    let levels = filter.split('/').count() as u64;
-    // The text is stored twice: in the session, and level by level in the topic trie.
-    BYTES_PER_FILTER + levels * BYTES_PER_TOPIC_LEVEL + 2 * filter.len() as u64
-}
 
 /// The subscription options of one session, by filter and sorted by filter.
 #[derive(Debug, Clone)]
@@ -42,6 +30,7 @@ enum SubscriptionStorage {
 struct ManySubscriptions {
     map: SortedMap<Arc<str>, SubscriptionOptions>,
     cost_bytes: u64,
+    filter_bytes: u64,
 }
 
 impl SubscriptionMap {
@@ -62,6 +51,15 @@ impl SubscriptionMap {
             SubscriptionStorage::Few(map) => map.keys().map(|filter| subscription_cost_bytes(filter)).sum(),
             SubscriptionStorage::Many(many) => many.cost_bytes,
         }
+    }
+
+    /// Returns the part of [`Self::cost_bytes`] that other sessions with the same filters do not share.
+    pub(super) fn own_cost_bytes(&self) -> u64 {
+        let filter_bytes = match &self.0 {
+            SubscriptionStorage::Few(map) => map.keys().map(|filter| filter.len() as u64).sum(),
+            SubscriptionStorage::Many(many) => many.filter_bytes,
+        };
+        self.len() as u64 * SUBSCRIPTION_BYTES + filter_bytes
     }
 
     pub fn get(&self, filter: &str) -> Option<&SubscriptionOptions> {
@@ -103,9 +101,10 @@ impl SubscriptionMap {
     pub(super) fn remove(&mut self, filter: &str) -> Option<SubscriptionOptions> {
         match &mut self.0 {
             SubscriptionStorage::Few(map) => map.remove(filter).map(|(_, options)| options),
-            SubscriptionStorage::Many(many) => {
-                many.map.remove(filter).inspect(|_| many.cost_bytes -= subscription_cost_bytes(filter))
-            }
+            SubscriptionStorage::Many(many) => many.map.remove(filter).inspect(|_| {
+                many.cost_bytes -= subscription_cost_bytes(filter);
+                many.filter_bytes -= filter.len() as u64;
+            }),
         }
     }
 }
@@ -113,7 +112,9 @@ impl SubscriptionMap {
 impl ManySubscriptions {
     fn insert(&mut self, filter: Arc<str>, options: SubscriptionOptions) {
         let cost = subscription_cost_bytes(&filter);
+        let filter_bytes = filter.len() as u64;
         if self.map.insert(filter, options).is_none() {
+            self.filter_bytes += filter_bytes;
             self.cost_bytes += cost;
         }
     }

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rollcall_proto::client_id::{ClientId, SharedClientId};
+use rollcall_proto::tenant::{self, Tenant};
 use rollcall_schema::ids::{Epoch, LogTime};
 use rollcall_schema::roster::{self as wire, RosterSnapshotHeader, SessionWill, WillId, WillState};
 
@@ -59,6 +60,8 @@ pub struct WillStore {
     waiting_bytes: u64,
     /// The total message size of all firing and matched wills.
     bytes: u64,
+    /// The total message size of each tenant's wills, in all three states.
+    bytes_by_tenant: SortedMap<Tenant, u64>,
 }
 
 impl WillStore {
@@ -77,9 +80,22 @@ impl WillStore {
         header.wills_delivered = self.delivered_up_to;
     }
 
+    /// Returns the total message size of a tenant's pending wills.
+    pub fn bytes_of_tenant(&self, name: &str) -> u64 {
+        self.bytes_by_tenant.get(name).copied().unwrap_or_default()
+    }
+
+    /// Calls `change` with the total of the will's tenant, if it has one, and the will's size.
+    fn update_tenant(&mut self, will: &PendingWill, change: impl FnOnce(&mut u64, u64)) {
+        let Some(name) = tenant::name_in(&will.client_id) else { return };
+        let bytes = will.will.message.len() as u64;
+        self.bytes_by_tenant.update_or_default(name, || Tenant::of(&will.client_id), |total| change(total, bytes));
+    }
+
     fn add_waiting(&mut self, will: Arc<PendingWill>) {
         self.by_due_time.insert((will.due_at, will.client_id.clone()), ());
         self.waiting_bytes += will.will.message.len() as u64;
+        self.update_tenant(&will, |total, bytes| *total += bytes);
         self.waiting.insert(will.client_id.clone(), will);
     }
 
@@ -87,22 +103,26 @@ impl WillStore {
         let will = self.waiting.remove(client_id)?;
         self.by_due_time.remove(&(will.due_at, will.client_id.clone()));
         self.waiting_bytes -= will.will.message.len() as u64;
+        self.update_tenant(&will, |total, bytes| *total -= bytes);
         Some(will)
     }
 
     fn add_firing(&mut self, will: Arc<PendingWill>) {
         self.bytes += will.will.message.len() as u64;
+        self.update_tenant(&will, |total, bytes| *total += bytes);
         self.firing.insert((will.client_id.clone(), will.epoch), will);
     }
 
     fn take_firing(&mut self, client_id: &ClientId, epoch: Epoch) -> Option<Arc<PendingWill>> {
         let will = self.firing.remove(&(SharedClientId::from(client_id), epoch))?;
         self.bytes -= will.will.message.len() as u64;
+        self.update_tenant(&will, |total, bytes| *total -= bytes);
         Some(will)
     }
 
     fn add_matched(&mut self, will: Arc<PendingWill>) {
         self.bytes += will.will.message.len() as u64;
+        self.update_tenant(&will, |total, bytes| *total += bytes);
         self.matched_numbers.insert((will.client_id.clone(), will.epoch), will.number);
         self.matched.insert(will.number, will);
     }
@@ -110,6 +130,7 @@ impl WillStore {
     fn remove_matched(&mut self, number: u64) {
         if let Some(will) = self.matched.remove(&number) {
             self.bytes -= will.will.message.len() as u64;
+            self.update_tenant(&will, |total, bytes| *total -= bytes);
             self.matched_numbers.remove(&(will.client_id.clone(), will.epoch));
         }
     }
@@ -129,6 +150,9 @@ impl WillStore {
         let published = self.firing.iter().map(|(_, will)| will).chain(self.matched.iter().map(|(_, will)| will));
         assert_eq!(self.bytes, published.map(|will| will.will.message.len() as u64).sum::<u64>());
         assert!(self.delivered_up_to <= self.last_number);
+        let mut recounted = WillStore::default();
+        self.iter().for_each(|will| recounted.update_tenant(will, |total, bytes| *total += bytes));
+        assert_eq!(self.bytes_by_tenant, recounted.bytes_by_tenant, "size of the wills by tenant");
     }
 
     /// Returns all wills as snapshot records.

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use rollcall_cluster::{ClaimOutcome, Cluster, ClusterError, GrantedInbox, InboxReader, SubscriptionLimits};
+use rollcall_cluster::{
+    ClaimOutcome, Cluster, ClusterError, GrantedInbox, InboxReader, ReachedLimit, SubscriptionLimits,
+};
 use rollcall_core::events::reason_name;
 use rollcall_core::router::Router;
 use rollcall_core::router::mailbox::{Mailbox, MailboxLimits};
@@ -199,7 +201,7 @@ impl ValidatedImportSession {
         for delivery in &self.messages {
             cluster.shards().wait_for_capacity(shard).await;
             if cluster.shards().is_low_on_disk(shard) {
-                return Err(ClusterError::DiskFull);
+                return Err(ClusterError::Refused(ReachedLimit::Disk));
             }
             pending_commands.push(cluster.inboxes().enqueue_for_session(
                 shard,

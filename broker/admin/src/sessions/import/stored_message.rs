@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use rollcall_api::messages::{MessageProperties, PayloadEncoding};
-use rollcall_cluster::RetainedRoom;
-use rollcall_cluster::StorageBackpressure;
-use rollcall_cluster::{Cluster, ClusterError, ReadLimit};
+use rollcall_cluster::{Cluster, ReadLimit};
+use rollcall_core::router::Router;
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::{Delivery, Message};
 use rollcall_proto::packet::{Publish, QoS};
@@ -93,6 +92,7 @@ impl ImportedMessage {
 /// subscribers, which received it from the other broker.
 pub(super) async fn store_retained_if_absent(
     cluster: Cluster,
+    router: Arc<Router>,
     delivery: Delivery,
 ) -> Result<ImportItemOutcome, Problem> {
     let message = Message { retain: true, ..Arc::unwrap_or_clone(delivery.message) };
@@ -112,9 +112,6 @@ pub(super) async fn store_retained_if_absent(
             ImportItemOutcome::Conflict
         });
     }
-    if let Err(StorageBackpressure::NoRoom(_)) = cluster.retained().admit(&message) {
-        return Err(ClusterError::DiskFull.into());
-    }
-    cluster.retained().retain(&message, 0, RetainedRoom::default()).await?;
+    router.retain_silently(message).await?;
     Ok(ImportItemOutcome::Added)
 }

@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use bytes::Bytes;
 use rollcall_access::registry::parse_value;
+use rollcall_admin::BodyCharge;
 use rollcall_admin::extract::{ApiPath, ApiQuery};
 use rollcall_admin::paging::{List, ListQuery};
 use rollcall_admin::registry::{decode_entry, entry_not_found, find_entry, list_entries_with_prefix, write_entry};
@@ -113,8 +114,10 @@ pub async fn upload_firmware(
     Extension(platform): Extension<PlatformSlot>,
     ApiPath((product_key, version)): ApiPath<(String, String)>,
     ApiQuery(query): ApiQuery<UploadQuery>,
+    Extension(charge): Extension<BodyCharge>,
     body: Body,
 ) -> Result<(StatusCode, Json<FirmwareView>), Problem> {
+    charge.exempt_streamed_body();
     let UploadQuery { size, md5, sha256, module } = query;
     if !is_valid_name(&version) || module.as_ref().is_some_and(|module| !is_valid_name(module)) {
         return Err(Problem::bad_request("a version or module has 1 to 64 of the characters a-z A-Z 0-9 . _ -"));

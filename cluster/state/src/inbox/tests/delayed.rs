@@ -24,7 +24,11 @@ pub(super) fn delay(topic: &str, payload: &str, delay_ms: u64) -> Kind {
 }
 
 fn advance(published_up_to: Option<DelayedId>, max_claimed: u32) -> Kind {
-    Kind::AdvanceDelayed(AdvanceDelayed { published_up_to: published_up_to.map(Into::into), max_claimed })
+    Kind::AdvanceDelayed(AdvanceDelayed {
+        published_up_to: published_up_to.map(Into::into),
+        max_claimed,
+        ..AdvanceDelayed::default()
+    })
 }
 
 fn ids(shard: &Shard) -> Vec<DelayedId> {
@@ -124,4 +128,24 @@ fn message_that_no_replica_can_read_is_counted_and_holds_up_no_other() {
     let (_, effects) = harness.run(Kind::DiscardBodies(DiscardBodies { bodies: vec![lost], dead_letters: Vec::new() }));
     assert_eq!(effects.damaged_messages, 1);
     assert_eq!(waiting_payloads(&harness.shard), ["intact"]);
+}
+
+#[test]
+fn leader_may_claim_any_due_message_and_removes_only_claimed_ones() {
+    let mut harness = ShardHarness::new();
+    for (payload, delay_ms) in [("first", 1_000), ("second", 1_000), ("late", 2_000)] {
+        harness.run(delay("t", payload, delay_ms));
+    }
+    let [first, second, late] = ids(&harness.shard)[..] else { panic!("a message is missing") };
+    let choose = |published: &[DelayedId], claimed: &[DelayedId]| {
+        let [published, claimed] = [published, claimed].map(|ids| ids.iter().copied().map(Into::into).collect());
+        Kind::AdvanceDelayed(AdvanceDelayed { published, claimed, ..AdvanceDelayed::default() })
+    };
+    harness.now += 1_000;
+    harness.run(choose(&[], &[second, late]));
+    assert_eq!(claimed_payloads(&round_trip(&harness.shard)), ["second"]);
+    assert_eq!(harness.run(Kind::CancelDelayed(CancelDelayed { ids: vec![second.into()] })).0, done(0));
+    assert_eq!(harness.run(choose(&[first, second], &[second])).0, done(1));
+    assert_eq!(waiting_payloads(&harness.shard), ["first", "late"]);
+    assert!(claimed_payloads(&harness.shard).is_empty());
 }

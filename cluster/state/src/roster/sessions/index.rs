@@ -18,6 +18,10 @@ pub(super) struct SessionCounts {
     pub internal_connections: InternalConnections,
     /// The total message size of the sessions' wills.
     pub will_bytes: u64,
+    /// The total size of their client ids and usernames.
+    pub name_bytes: u64,
+    /// The cost of their subscriptions, without the routes.
+    pub subscription_bytes: u64,
     pub clients: ClientSessionCounts,
     pub devices: DeviceSessions,
     pub tenants: SessionsByTenant,
@@ -30,8 +34,11 @@ impl SessionCounts {
         self.devices.replace(client_id, old, new);
         if let Some(old) = old {
             self.remove_connection(client_id, old);
+            self.name_bytes -= old.name_bytes(client_id);
+            self.subscription_bytes -= old.subscriptions.own_cost_bytes();
             self.tenants.update(client_id, |used| {
                 used.sessions -= 1;
+                used.name_bytes -= old.name_bytes(client_id);
                 used.subscription_bytes -= old.subscriptions.cost_bytes();
             });
         }
@@ -39,8 +46,11 @@ impl SessionCounts {
             self.connections += u64::from(new.owner.is_some());
             self.internal_connections.add(new);
             self.will_bytes += new.will_bytes();
+            self.name_bytes += new.name_bytes(client_id);
+            self.subscription_bytes += new.subscriptions.own_cost_bytes();
             self.tenants.update(client_id, |used| {
                 used.sessions += 1;
+                used.name_bytes += new.name_bytes(client_id);
                 used.connections += u64::from(new.owner.is_some());
                 used.subscription_bytes += new.subscriptions.cost_bytes();
                 used.will_bytes += new.will_bytes();
@@ -72,6 +82,8 @@ pub struct TenantSessions {
     pub subscription_bytes: u64,
     /// The size of the wills of their connections.
     pub will_bytes: u64,
+    /// The size of their client ids and usernames.
+    pub name_bytes: u64,
 }
 
 /// The totals of each tenant that has a session.

@@ -13,7 +13,7 @@ use rollcall_schema::roster::{
 
 use super::SessionTable;
 use crate::roster::effects::{ProposingNode, RosterEffects, RouteChange, stale};
-use crate::roster::event::session_event;
+use crate::roster::event::push_subscription_event;
 use crate::roster::session::{RosterSession, SessionEntry, SessionOwner};
 use crate::roster::subscription_cost_bytes;
 use crate::roster::tenants::quota_reached;
@@ -35,16 +35,16 @@ impl SessionTable {
         event_roots: &[&str],
         effects: &mut RosterEffects,
     ) -> roster_outcome::Kind {
-        let tenant_bytes =
-            tenant::name_in(&command.client_id).map_or(0, |name| self.of_tenant(name).subscription_bytes);
+        let tenant_bytes = self.subscription_bytes_of_tenant(command);
         let Some(entry) = self.owned_session_mut(proposer, command.client_id(), command.epoch()) else {
             return stale();
         };
         let SessionEntry { key: client_id, value: session } = entry;
-        if let Some(refusal) = check_subscription_limits(session, tenant_bytes, command) {
+        if let Err(refusal) = check_subscription_limits(session, tenant_bytes, command) {
             return refusal;
         }
         let bytes_before = session.subscriptions.cost_bytes();
+        let own_bytes_before = session.subscriptions.own_cost_bytes();
         let Some(owner) = session.owner else { return stale() };
         let mut existed = Vec::with_capacity(command.subscriptions.len());
         for subscription in &command.subscriptions {
@@ -63,12 +63,26 @@ impl SessionTable {
             let filter: Arc<str> = filter.into();
             session.subscriptions.insert(filter.clone(), options);
             let subscribed = lifecycle_event::Body::Subscribed(subscription_for_event(&filter, options));
-            effects.events.push(session_event(client_id, session, proposer.into(), subscribed));
+            push_subscription_event(client_id, session, proposer, subscribed, effects);
             push_route_changes(session, owner, client_id, filter, options, before, effects);
         }
         let added_bytes = session.subscriptions.cost_bytes() - bytes_before;
+        self.counts.subscription_bytes += session.subscriptions.own_cost_bytes() - own_bytes_before;
         self.counts.tenants.update(command.client_id(), |used| used.subscription_bytes += added_bytes);
         roster_outcome::Kind::Subscribed(SubscribeResult { after_seq: last_seq.0, existed })
+    }
+
+    /// Returns the cost of the subscriptions that a command would add if it were applied now.
+    ///
+    /// # Errors
+    /// The outcome with which it would be refused.
+    pub fn check_subscribe(&self, command: &SubscribeCommand) -> Result<u64, roster_outcome::Kind> {
+        let session = self.get(command.client_id()).filter(|session| session.epoch == command.epoch());
+        check_subscription_limits(session.ok_or_else(stale)?, self.subscription_bytes_of_tenant(command), command)
+    }
+
+    fn subscription_bytes_of_tenant(&self, command: &SubscribeCommand) -> u64 {
+        tenant::name_in(&command.client_id).map_or(0, |name| self.of_tenant(name).subscription_bytes)
     }
 
     /// Removes subscriptions, and emits an event for each one that existed.
@@ -84,6 +98,7 @@ impl SessionTable {
         let SessionEntry { key: client_id, value: session } = entry;
         let Some(owner) = session.owner else { return stale() };
         let bytes_before = session.subscriptions.cost_bytes();
+        let own_bytes_before = session.subscriptions.own_cost_bytes();
         let mut existed = Vec::with_capacity(command.filters.len());
         for filter in &command.filters {
             let removed = session.subscriptions.remove(filter.as_str());
@@ -91,7 +106,7 @@ impl SessionTable {
             let Some(options) = removed else { continue };
             let filter: Arc<str> = filter.as_str().into();
             let unsubscribed = lifecycle_event::Body::Unsubscribed(subscription_for_event(&filter, options));
-            effects.events.push(session_event(client_id, session, proposer.into(), unsubscribed));
+            push_subscription_event(client_id, session, proposer, unsubscribed, effects);
             effects.route_changes.push(RouteChange::RemoveLive {
                 filter: filter.clone(),
                 client_id: client_id.clone(),
@@ -104,6 +119,7 @@ impl SessionTable {
             }
         }
         let freed_bytes = bytes_before - session.subscriptions.cost_bytes();
+        self.counts.subscription_bytes -= own_bytes_before - session.subscriptions.own_cost_bytes();
         self.counts.tenants.update(command.client_id(), |used| used.subscription_bytes -= freed_bytes);
         roster_outcome::Kind::Unsubscribed(UnsubscribeResult { existed })
     }
@@ -125,12 +141,12 @@ fn subscription_for_event(filter: &str, options: SubscriptionOptions) -> Subscri
 }
 
 /// Refuses a command that would take the session over its limit on the number or the memory of subscriptions, or its tenant,
-/// which has `tenant_bytes` of them, over its quota.
+/// which has `tenant_bytes` of them, over its quota. Otherwise returns the cost of its new subscriptions.
 fn check_subscription_limits(
     session: &RosterSession,
     tenant_bytes: u64,
     command: &SubscribeCommand,
-) -> Option<roster_outcome::Kind> {
+) -> Result<u64, roster_outcome::Kind> {
     let mut new: Vec<&str> = command.subscriptions.iter().map(|subscription| &*subscription.filter).collect();
     new.retain(|filter| !session.subscriptions.contains_key(filter));
     new.sort_unstable();
@@ -141,10 +157,10 @@ fn check_subscription_limits(
     // A session that is already over a budget may still repeat its existing subscriptions.
     let exceeds = |used_bytes: u64, max_bytes| !new.is_empty() && used_bytes + new_bytes > max_bytes;
     if has_too_many || (command.max_bytes > 0 && exceeds(session.subscriptions.cost_bytes(), command.max_bytes)) {
-        return Some(roster_outcome::Kind::TooManySubscriptions(TooManySubscriptions {}));
+        return Err(roster_outcome::Kind::TooManySubscriptions(TooManySubscriptions {}));
     }
     let is_over_quota = command.max_tenant_bytes.is_some_and(|max_bytes| exceeds(tenant_bytes, max_bytes));
-    is_over_quota.then(|| quota_reached(TenantQuota::SubscriptionBytes))
+    if is_over_quota { Err(quota_reached(TenantQuota::SubscriptionBytes)) } else { Ok(new_bytes) }
 }
 
 /// Adds the live route of a subscription to the effects, and its durable route if the session has an inbox.

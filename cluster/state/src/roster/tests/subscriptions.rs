@@ -211,3 +211,14 @@ fn events_subscription_records_start_seq() {
     harness.subscribe(A, "x", epoch, &["$events/#"]);
     assert_eq!(since(&harness, "$events/#"), harness.roster.seq().0 - 1, "a new subscription gets a new start");
 }
+
+#[test]
+fn entry_whose_events_no_node_could_hold_is_applied_with_shortened_usernames() {
+    let mut harness = RosterHarness::new();
+    let epoch = harness.claim_granted(A, Claim { username: Some("ü".repeat(30_000)), ..persistent_claim("x") });
+    let filters: Vec<_> = (0..5_000).map(|number| format!("f{number}")).collect();
+    let (_, effects) = harness.subscribe(A, "x", epoch, &filters.iter().map(String::as_str).collect::<Vec<_>>());
+    let lengths: Vec<_> = effects.events.iter().map(|event| event.username().len()).collect();
+    assert_eq!((lengths.len(), lengths[0], lengths[4_999]), (5_000, 60_000, 64));
+    assert!(lengths.iter().sum::<usize>() < 33 << 20);
+}

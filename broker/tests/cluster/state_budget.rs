@@ -1,0 +1,135 @@
+//! What clients add to the replicated state is charged before it enters a log (P13).
+
+use reqwest::{Method, StatusCode};
+use rollcall_proto::packet::{Publish, QoS, SubscribeOptions};
+use rollcall_proto::properties::SubscribeProperties;
+use rollcall_proto::reason::ReasonCode;
+use rollcall_testkit::access::{connack_reason, put, wait_for_warnings};
+use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient, new_publish};
+use rollcall_testkit::cluster::TestCluster;
+use rollcall_testkit::node::NodeSpec;
+use rollcall_testkit::wait::until;
+use serde_json::json;
+
+use crate::PROFILE;
+
+/// This gives a budget of 10.7 MiB.
+pub const SMALL_MEMORY: &str = "node.max_memory=32MiB";
+const SMALL_BUDGET_BYTES: f64 = ((16 << 20) / 3 * 2) as f64;
+
+/// Returns a retained message whose topic is charged 120 KB.
+pub fn on_long_topic(number: usize, payload: &str) -> Publish {
+    Publish { retain: true, ..new_publish(format!("{number}/{}", "t".repeat(60_000)), payload, QoS::AtLeastOnce) }
+}
+
+/// Returns how many such messages were accepted before the first refusal.
+pub async fn retain_until_refused(client: &mut RawClient) -> usize {
+    for count in 0..200 {
+        if client.publish_with(on_long_topic(count, "x")).await == ReasonCode::QuotaExceeded {
+            return count;
+        }
+    }
+    panic!("nothing is refused");
+}
+
+async fn subscribe_to_all(client: &mut RawClient, filters: &[String]) -> Vec<ReasonCode> {
+    let filters: Vec<_> = filters.iter().map(|filter| (&**filter, SubscribeOptions::default())).collect();
+    client.subscribe_with(&filters, SubscribeProperties::default()).await.reasons
+}
+
+fn numbered_filters(count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("f{number}")).collect()
+}
+
+async fn connect(cluster: &TestCluster, node: usize, options: ClientOptions) -> RawClient {
+    RawClient::connect(cluster.nodes[node].mqtt(), &options).await
+}
+
+#[apply(simulated!)]
+async fn smallest_node_limits_retained_topics_and_a_deletion_makes_room() {
+    let shrink_one = |spec: &mut NodeSpec| {
+        if spec.name.ends_with('2') {
+            spec.settings.push(SMALL_MEMORY.to_owned());
+        }
+    };
+    let cluster = PROFILE.start_customized(3, &[], shrink_one).await;
+    let api = cluster.nodes[0].api();
+    until("the budget of the small node applies", HANG_TIMEOUT, || async {
+        let bytes = api.metric("rollcall_state_budget_bytes").await;
+        if bytes == SMALL_BUDGET_BYTES { Ok(()) } else { Err(bytes) }
+    })
+    .await;
+    let mut client = connect(&cluster, 0, ClientOptions::v5("writer")).await;
+    let count = retain_until_refused(&mut client).await;
+    assert!((70..=78).contains(&count), "{count} topics take four fifths of the budget");
+    wait_for_warnings(&api, "state_filling", &["state budget"; 3]).await;
+    assert!(!client.publish_with(on_long_topic(0, "replaced")).await.is_error());
+    let mut device = connect(&cluster, 1, ClientOptions::v5("device").persistent()).await;
+    assert!(!device.subscribe("command", QoS::AtLeastOnce).await.is_error());
+
+    for number in 0..10 {
+        assert!(!client.publish_with(on_long_topic(number, "")).await.is_error());
+    }
+    let client = tokio::sync::Mutex::new(client);
+    until("a new topic fits", HANG_TIMEOUT, || async {
+        let code = client.lock().await.publish_with(on_long_topic(count, "x")).await;
+        if code.is_error() { Err(format!("{code:?}")) } else { Ok(()) }
+    })
+    .await;
+}
+
+#[apply(simulated!)]
+async fn full_budget_refuses_new_sessions_but_admits_those_who_can_make_room() {
+    let cluster = PROFILE.start_with(1, &[SMALL_MEMORY]).await;
+    let sleeper = |number: usize| ClientOptions::v5(format!("sleeper-{number}")).persistent();
+    let with_long_name = |number| sleeper(number).username(&"u".repeat(60_000));
+    let mut count = 0;
+    while connack_reason(&cluster, 0, &with_long_name(count)).await != ReasonCode::QuotaExceeded {
+        count += 1;
+        assert!(count < 200, "nothing is refused");
+    }
+    assert!((80..=84).contains(&count), "{count} sessions take nine tenths of the budget");
+    let mut visitor = connect(&cluster, 0, ClientOptions::v5("visitor")).await;
+    let filters = numbered_filters(1_000);
+    assert_eq!(subscribe_to_all(&mut visitor, &filters).await, [ReasonCode::QuotaExceeded; 1_000]);
+    assert!(!visitor.subscribe("status", QoS::AtMostOnce).await.is_error());
+    assert!(put(&cluster, "block-rules/sleepers", json!({ "client_id": "sleeper-9*" })).await.is_success());
+    assert!(!connack_reason(&cluster, 0, &with_long_name(0).will("gone", b"x")).await.is_error());
+
+    for number in 0..9 {
+        connect(&cluster, 0, ClientOptions::v5(format!("sleeper-{number}"))).await.disconnect().await;
+    }
+    assert_eq!(subscribe_to_all(&mut visitor, &filters).await, [ReasonCode::Success; 1_000]);
+}
+
+#[apply(simulated!)]
+async fn thousands_of_filters_with_a_token_have_whole_events_and_larger_packets_none() {
+    let cluster = PROFILE.start(3).await;
+    let token = "t".repeat(2_000);
+    let mut client = connect(&cluster, 0, ClientOptions::v5("gateway").username(&token)).await;
+    let filters = numbered_filters(2_000);
+    assert_eq!(subscribe_to_all(&mut client, &filters).await, [ReasonCode::Success; 2_000]);
+    let api = cluster.nodes[1].api();
+    let last_seq = api.last_seq().await.unwrap();
+    let last_event = api.events_after(last_seq - 1).await.remove(0).to_string();
+    assert!(last_event.contains("f1999") && last_event.contains(&token), "{last_event}");
+    let names: Vec<_> = filters.iter().map(String::as_str).chain(["unknown"]).collect();
+    let reasons = client.unsubscribe_from(&names).await.reasons;
+    assert_eq!(reasons[..2_000], [ReasonCode::Success; 2_000]);
+    assert_eq!(reasons[2_000], ReasonCode::NoSubscriptionExisted);
+
+    let mut client = connect(&cluster, 1, ClientOptions::v5("reader").username(&"u".repeat(60_000))).await;
+    let seq_before = api.last_seq().await.unwrap();
+    assert_eq!(subscribe_to_all(&mut client, &filters).await, [ReasonCode::QuotaExceeded; 2_000]);
+    assert_eq!(api.last_seq().await.unwrap(), seq_before);
+}
+
+#[apply(simulated!)]
+async fn body_that_would_not_fit_into_the_memory_is_refused_before_it_is_parsed() {
+    let cluster = PROFILE.start_with(1, &[SMALL_MEMORY]).await;
+    let api = cluster.nodes[0].api();
+    let status = async |body| api.request(Method::POST, "publish", Some(&body)).await.unwrap().status();
+    assert_eq!(status(json!({ "topic": "t", "payload": ",".repeat(1 << 20) })).await, StatusCode::OK);
+    assert_eq!(status(json!({ "topic": "t", "payload": vec![0; 53_000] })).await, StatusCode::PAYLOAD_TOO_LARGE);
+    assert_eq!(status(json!({ "topic": "t", "payload": ",".repeat(1 << 20) })).await, StatusCode::OK);
+}
