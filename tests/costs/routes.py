@@ -4,7 +4,7 @@ import json
 from dataclasses import dataclass
 from urllib.parse import quote, urlencode
 
-from nodes import MIB
+from nodes import MAX_MEMORY_BYTES, MIB
 from packets import MAX_CASE_SECONDS, one_or_two
 
 NAME = "costly"
@@ -17,6 +17,8 @@ BODY_SIZES = [size * MIB - (64 << 10) for size in (32, 16, 8, 2)] + [200 << 10, 
 # What a node charges for a body: see "HTTP requests" in docs/reference/resource-use.md.
 CHARGED_BYTES_PER_BYTE = 4
 CHARGED_BYTES_PER_VALUE = 160
+VALUES_OF_PUNCTUATION = {b",": 1, b":": 1, b"[": 3, b"{": 3}
+MAX_CHARGED_BYTES = MAX_MEMORY_BYTES // 4
 # What the schemas cannot say about a valid body.
 VALID_FIELDS = {
     "/api/v1/publish": {"topic": NAME},
@@ -105,8 +107,9 @@ class RouteCase:
             self.sent_bytes = len(body)
             # A server that refuses a body may close the connection before its answer is read.
             if status not in (0, 413):
-                value_count = sum(map(body.count, (b",", b":", b"[", b"{")))
-                self.charged_bytes = CHARGED_BYTES_PER_BYTE * len(body) + CHARGED_BYTES_PER_VALUE * value_count
+                value_count = sum(body.count(sign) * values for sign, values in VALUES_OF_PUNCTUATION.items())
+                charge = CHARGED_BYTES_PER_BYTE * len(body) + CHARGED_BYTES_PER_VALUE * value_count
+                self.charged_bytes = min(charge, MAX_CHARGED_BYTES)
                 return
 
     async def undo(self, node):

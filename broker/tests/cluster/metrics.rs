@@ -17,7 +17,7 @@ use serde_json::json;
 
 use crate::PROFILE;
 
-const TENANT_QUOTAS: [&str; 9] = [
+const TENANT_QUOTAS: [&str; 11] = [
     "max_connections",
     "max_sessions",
     "publish_rate",
@@ -27,6 +27,8 @@ const TENANT_QUOTAS: [&str; 9] = [
     "max_retained_bytes",
     "max_queued_bytes",
     "lifecycle_events",
+    "session_memory",
+    "retained_memory",
 ];
 
 fn all_metrics() -> impl Iterator<Item = &'static MetricSpec> {

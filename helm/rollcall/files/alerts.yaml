@@ -395,7 +395,7 @@ groups:
           max by (namespace, job, about) (
             rollcall_health_warnings{about=~"link_stalled|authentication_unavailable|handshakes_failing|sink_lagging|access_file"}
               or rollcall_health_warnings{about=~"disk_too_small|shard_without_room|forgotten_sessions|disallowed_topic|settings_differ|drift"}
-              or rollcall_health_warnings{about=~"prefix_off|delayed_near_limit"}
+              or rollcall_health_warnings{about=~"prefix_off|delayed_near_limit|state_filling"}
               or rollcall_health_warnings{about=~"client_dropping|client_lagging|client_id_shared|certificate_invalid|presence_retention|zone_at_risk"}
               or rollcall_health_warnings{about=~"peers_missing|open_listener|client_id_unbound|name_spelling|too_few_shards|second_cluster"}
           ) > 0
