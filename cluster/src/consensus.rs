@@ -31,5 +31,6 @@ pub(crate) mod raft;
 mod registration;
 pub(crate) mod roster_queue;
 pub(crate) mod snapshotter;
+pub(crate) mod state_budget;
 pub(crate) mod transfer_gate;
 pub(crate) mod vote_guard;

@@ -2,6 +2,7 @@
 //!
 //! It gives access to the local replica itself. Operations belong to its parts, each of which has a submodule.
 
+pub(crate) mod admit;
 mod attempt;
 mod claim;
 pub(crate) mod commands;
@@ -31,9 +32,9 @@ use rollcall_state::roster::Roster;
 use rollcall_storage::DataDir;
 use rollcall_util::long_work::LongWorkQueue;
 
-use crate::admission::state_budget::StateUse;
 use crate::consensus::leader_client::LeaderAccess;
 use crate::consensus::lease::NodeLeases;
+use crate::consensus::state_budget::StateUse;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::node::memory::MemoryBudget;

@@ -12,8 +12,8 @@
 //! - `shared_group`: delivers the queues of shared subscriptions to their members
 //! - `shard`: commands to shards, and reads from local and remote replicas
 //! - `tenants`: the quotas that are in force, and the limits on rates and events
-//! - `admission`: whether a message is stored, waits or is refused, and the budget for the state in memory
-//! - `consensus`: batching and proposing commands, leases, and the glue to openraft
+//! - `consensus`: batching and proposing commands, leases, the state budget, and the glue to openraft
+//! - `admission`: why something has to wait, or is refused
 //! - `transport`: connections, streams and links between nodes
 //! - `replica`: the local copies of the roster and the shards, and the event log
 //! - `node`: the local node's configuration, clocks, certificates and disk
@@ -39,13 +39,14 @@ mod tenants;
 pub mod testing;
 mod transport;
 
-pub use admission::state_budget::StateUse;
-pub use admission::{MessageOrigin, NotAdmitted, ReachedLimit, StoragePermit, StorageTarget, WaitCause};
+pub use admission::{NotAdmitted, ReachedLimit, WaitCause};
 pub use consensus::changes::ChangeStatus;
 pub use consensus::error::ClusterError;
 pub use consensus::groups::RaftGroupError;
 pub use consensus::lease;
 pub use consensus::link_health::LinkFault;
+pub use consensus::state_budget::StateUse;
+pub use handle::admit::{MessageOrigin, StoragePermit, StorageTarget};
 pub use handle::{
     ClaimOutcome, Cluster, ClusterStatus, ConnectAttempt, DelayedMessages, DelayedPage, DelayedSelection,
     EarlyReadIndexes, EnableTenantsError, FileExchange, FileFetchError, GrantedInbox, InboxGrant, Inboxes, Members,

@@ -46,9 +46,9 @@ use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
 use tokio::time::{sleep, timeout, timeout_at};
 
 use crate::admission::ReachedLimit;
-use crate::admission::state_budget::StateBudget;
 use crate::consensus::error::ClusterError;
 use crate::consensus::groups::RaftGroups;
+use crate::consensus::state_budget::StateBudget;
 use crate::node::memory::MemoryBudget;
 use crate::node::payload_pool::PayloadPool;
 use crate::shard::environment::ShardEnvironment;

@@ -40,6 +40,8 @@ KNOWN_CASES = [
     "wildcard SUBSCRIBE: filter count",
     "SUBSCRIBE: filter length + repeated",
     "retained PUBLISH: repeated + topic length",
+    "SUBSCRIBE to many groups: filter count",
+    "SUBSCRIBE to one filter: clients + filter count",
     "UNSUBSCRIBE: filter count + one character",
     "PUBLISH with alias: clients + topic length",
     "POST /api/v1/publish: body unknown items",
@@ -115,12 +117,19 @@ class Observer:
         return ", ".join(f"{cost:.1f} {unit}" for unit, cost, _ in costs), faults
 
 
-async def measure(case, nodes):
+async def send_and_read(case, node, pages):
+    await case.send(node)
+    if isinstance(case, packets.PacketCase):
+        for target in pages:
+            await node.request("GET", target)
+
+
+async def measure(case, nodes, pages):
     observers = [Observer(node) for node in nodes]
     await asyncio.gather(*(observer.start() for observer in observers))
     started_at = time.monotonic()
     with contextlib.suppress(OSError):
-        await case.send(nodes[0])
+        await send_and_read(case, nodes[0], pages)
     results = await asyncio.gather(*(observer.finish(case) for observer in observers))
     faults = [fault for _, faults in results for fault in faults]
     if not faults:
@@ -130,9 +139,9 @@ async def measure(case, nodes):
     return not faults
 
 
-async def all_cases(node):
-    _, document = await node.request("GET", "/api/v1/openapi.json")
-    return packets.all_cases() + routes.all_cases(json.loads(document))
+async def all_cases_and_pages(node):
+    document = json.loads((await node.request("GET", "/api/v1/openapi.json"))[1])
+    return packets.all_cases() + routes.all_cases(document), routes.longest_pages(document)
 
 
 def shuffle(cases, seed):
@@ -167,13 +176,13 @@ async def check_costs(arguments):
         # After a failure, the next case gets a new cluster.
         async with running_cluster(arguments.program, **options) as nodes:
             if remaining is None:
-                cases = await all_cases(nodes[0])
+                cases, pages = await all_cases_and_pages(nodes[0])
                 remaining = select(cases, arguments)
                 assert remaining, "no case matches"
                 print(f"{len(remaining)} of {len(cases)} cases")
             await packets.retain_ordinary_topics(nodes[0])
             while remaining:
-                if not await measure(remaining.pop(0), nodes):
+                if not await measure(remaining.pop(0), nodes, pages):
                     failure_count += 1
                     break
     return failure_count == 0
@@ -220,7 +229,7 @@ async def read_terms(node):
 
 async def check_endurance(arguments):
     async with running_cluster(arguments.program, cgroups=arguments.cgroups) as nodes:
-        cases = await all_cases(nodes[0])
+        cases, pages = await all_cases_and_pages(nodes[0])
         await packets.retain_ordinary_topics(nodes[0])
         await wait_until("the terms are known", lambda: read_terms(nodes[0]))
         terms = await read_terms(nodes[0])
@@ -231,7 +240,7 @@ async def check_endurance(arguments):
         for case, node in zip(itertools.cycle(select(cases, arguments)), itertools.cycle(nodes)):
             if time.monotonic() > end:
                 break
-            await case.send(node)
+            await send_and_read(case, node, pages)
             await case.undo(node)
             case_count += 1
             resident = max(node.resident_bytes() for node in nodes if node.is_running()) // MIB

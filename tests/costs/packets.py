@@ -15,6 +15,7 @@ from nodes import MIB
 # The default `max_packet_size`, less room for the other fields.
 MAX_PACKET_BYTES = 2 * MIB - (200 << 10)
 MAX_STRING_BYTES = 65_000
+MAX_SUBSCRIPTIONS = 49_000
 # Repetitions and further clients stop at this volume.
 MAX_CASE_BYTES = 64 * MIB
 MAX_CASE_SECONDS = 6
@@ -56,10 +57,11 @@ class Extremes:
             + self.user_properties(f"{prefix}user property")
         )
 
-    def filters(self, start, max_count):
-        suffix = self.topic_suffix("filter", 120)
-        count = self.pick("filter count", 1, min(max_count, MAX_PACKET_BYTES // (len(start + suffix) + 8)))
-        return [start + b"%x" % number + suffix for number in range(count)]
+    def filters(self, pattern, max_count):
+        """Each filter has its number in place of an `N` in the pattern."""
+        suffix = self.topic_suffix("filter", 120) if b"N" in pattern else b""
+        count = self.pick("filter count", 1, min(max_count, MAX_PACKET_BYTES // (len(pattern + suffix) + 8)))
+        return [pattern.replace(b"N", b"%x" % number) + suffix for number in range(count)]
 
 
 def client_id(extremes, client):
@@ -101,18 +103,19 @@ def publish(start, *, retain=False, has_alias=False):
     return make
 
 
-def subscribe(start):
+def subscribe(pattern, max_count=20_000):
     def make(extremes, _client, number):
         properties = extremes.user_properties("user property")
         # Other options make an event even of a filter that the session has.
-        return mqtt.subscribe(extremes.filters(start, 20_000), packet_id(number), qos=number % 2, properties=properties)
+        filters = extremes.filters(pattern, max_count)
+        return mqtt.subscribe(filters, packet_id(number), qos=number % 2, properties=properties)
 
     return make
 
 
 def unsubscribe(extremes, _client, number):
     properties = extremes.user_properties("user property")
-    filters = extremes.filters(b"", MAX_PACKET_BYTES)
+    filters = extremes.filters(b"N", MAX_PACKET_BYTES)
     if extremes.pick("one character", False, True):
         filters = [b"x"] * (len(filters) * 8 // 3)
     return mqtt.unsubscribe(filters, packet_id(number), properties=properties)
@@ -148,9 +151,11 @@ KINDS = [
     InputKind("retained PUBLISH", publish(b"costly/", retain=True)),
     InputKind("delayed PUBLISH", publish(b"$delayed/1/costly/")),
     InputKind("PUBLISH with alias", publish(b"costly/", has_alias=True), usual_count=40, own_filter=b"costly/%d/#"),
-    InputKind("SUBSCRIBE", subscribe(b"")),
-    InputKind("wildcard SUBSCRIBE", subscribe(b"+/+/")),
-    InputKind("shared SUBSCRIBE", subscribe(b"$share/costly/")),
+    InputKind("SUBSCRIBE", subscribe(b"N")),
+    InputKind("wildcard SUBSCRIBE", subscribe(b"+/+/N")),
+    InputKind("shared SUBSCRIBE", subscribe(b"$share/costly/N")),
+    InputKind("SUBSCRIBE to many groups", subscribe(b"$share/N/costly", MAX_SUBSCRIPTIONS)),
+    InputKind("SUBSCRIBE to one filter", subscribe(b"+", MAX_SUBSCRIPTIONS)),
     InputKind("UNSUBSCRIBE", unsubscribe),
     InputKind("PUBACK", with_reason(mqtt.PUBACK)),
     InputKind("PUBREC", with_reason(mqtt.PUBREC)),
@@ -240,6 +245,7 @@ async def retain_ordinary_topics(node):
     """Gives wildcard filters something to search."""
     client = await mqtt.Client.open(node.mqtt_port, mqtt.connect(b"sites"))
     with contextlib.closing(client):
+        await client.send(mqtt.publish(b"sites", b"all", packet_id(0), retain=True))
         for number in range(RETAINED_TOPIC_COUNT):
             await client.send(mqtt.publish(b"site/%d/state" % number, b"on", packet_id(number), retain=True))
         await client.ping()

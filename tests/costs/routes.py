@@ -192,8 +192,18 @@ def encode(value):
     return json.dumps(value, separators=(",", ":")).encode()
 
 
-def all_cases(document):
+def all_routes(document):
     schemas = Schemas(document)
     paths = document["paths"].items()
-    routes = [Route(method, path, each, schemas) for path, operations in paths for method, each in operations.items()]
-    return [RouteCase(route, chosen) for route in routes for chosen in one_or_two(route.fields())]
+    return [Route(method, path, each, schemas) for path, operations in paths for method, each in operations.items()]
+
+
+def all_cases(document):
+    return [RouteCase(route, chosen) for route in all_routes(document) for chosen in one_or_two(route.fields())]
+
+
+def longest_pages(document):
+    """Returns a target for each list, which an operator may read after any input."""
+    limit = Field("query", ("limit",), "length")
+    lists = [route for route in all_routes(document) if route.method == "GET" and limit in route.fields()]
+    return [route.target([limit]) for route in lists]

@@ -3,6 +3,7 @@
 mod stream;
 mod time_range;
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::extract::ApiQuery;
-use super::paging;
+use super::paging::{self, MAX_PAGE_BYTES, PageBytes};
 use super::problem::Problem;
 use crate::deferred::Deferred;
 use crate::permits::RequestPermits;
@@ -242,15 +243,13 @@ impl EventSearch {
         let mut before = end;
         let mut found = Vec::new();
         let mut scan_budget = MAX_EVENTS_SCANNED_PER_REQUEST;
-        while after + 1 < before && found.len() < self.limit && scan_budget > 0 {
+        let mut page_bytes = PageBytes::default();
+        while after + 1 < before && found.len() < self.limit && !page_bytes.is_full() && scan_budget > 0 {
             let count = (batch as u64).min(before - after - 1);
-            let mut records =
-                read_event_range(feed, if self.newest_first { before - 1 - count } else { after }, count)?;
+            let start = if self.newest_first { before - 1 - count } else { after };
+            let records = read_event_range(feed, start, count, self.newest_first)?;
             if records.is_empty() {
                 return Ok((found, None));
-            }
-            if self.newest_first {
-                records.reverse();
             }
             for record in records {
                 let last = record.event.seq;
@@ -260,8 +259,9 @@ impl EventSearch {
                     after = last
                 }
                 if self.filter.matches(&record.event) {
+                    page_bytes.try_add(record.size_bytes());
                     found.push(record);
-                    if found.len() == self.limit {
+                    if found.len() == self.limit || page_bytes.is_full() {
                         break;
                     }
                 }
@@ -273,16 +273,29 @@ impl EventSearch {
     }
 }
 
-/// Reads the `count` lifecycle events after the `seq` `after`, as far as they are stored. It repeats the read, because
-/// a single one may return fewer.
-fn read_event_range(feed: &EventFeed, after: u64, count: u64) -> io::Result<Vec<Arc<RecordedEvent>>> {
-    let mut records = feed.read(Seq(after), count as usize)?;
-    while let Some(last) = records.last().map(|record| record.event.seq).filter(|last| *last < after + count) {
+/// Reads the `count` lifecycle events after the `seq` `after`, as far as they are stored. If they are larger than a page,
+/// it returns only the first ones in the requested order.
+fn read_event_range(
+    feed: &EventFeed,
+    after: u64,
+    count: u64,
+    newest_first: bool,
+) -> io::Result<VecDeque<Arc<RecordedEvent>>> {
+    let mut records = VecDeque::new();
+    let mut bytes = 0;
+    let mut last = after;
+    while last < after + count && (newest_first || bytes < MAX_PAGE_BYTES) {
         let more = feed.read(Seq(last), (after + count - last) as usize)?;
-        if more.is_empty() {
-            break;
-        }
+        let Some(newest) = more.last() else { break };
+        last = newest.event.seq;
+        bytes += more.iter().map(|record| record.size_bytes()).sum::<usize>();
         records.extend(more);
+        while newest_first && bytes > MAX_PAGE_BYTES && records.len() > 1 {
+            bytes -= records.pop_front().map_or(0, |record| record.size_bytes());
+        }
+    }
+    if newest_first {
+        records.make_contiguous().reverse();
     }
     Ok(records)
 }

@@ -10,6 +10,26 @@ const DEFAULT_PAGE_SIZE: usize = 100;
 /// The largest page size of most of the admin API's lists.
 pub(super) const MAX_PAGE_SIZE: usize = 1_000;
 
+/// A page ends early once the text in it that clients have chosen has this size.
+pub(super) const MAX_PAGE_BYTES: usize = 2 << 20;
+
+/// The size of the items on a page.
+#[derive(Default)]
+pub(super) struct PageBytes(usize);
+
+impl PageBytes {
+    /// Counts an item, unless the page is full. The first one always fits.
+    pub(super) fn try_add(&mut self, bytes: usize) -> bool {
+        let fits = !self.is_full();
+        self.0 += if fits { bytes } else { 0 };
+        fits
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.0 >= MAX_PAGE_BYTES
+    }
+}
+
 /// The query parameters of a searchable list.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]

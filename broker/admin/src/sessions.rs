@@ -110,7 +110,9 @@ fn session_details(
     let publishes = publishes.into_view(cluster, role);
     let roster = cluster.roster();
     let session = roster.sessions().get(client_id).ok_or_else(|| session_not_found_problem(client_id))?;
-    let subscriptions = session.subscriptions.iter().map(|(filter, options)| subscription_view(filter, options));
+    let mut page_bytes = paging::PageBytes::default();
+    let listed = session.subscriptions.iter().take_while(|(filter, _)| page_bytes.try_add(filter.len()));
+    let subscriptions = listed.map(|(filter, options)| subscription_view(filter, options));
     Ok(SessionDetails {
         session: session_view(&roster, client_id, session),
         subscriptions: subscriptions.collect(),

@@ -117,8 +117,14 @@ pub(crate) async fn list_shared_groups(
         move || find_groups_after(&roster, after.as_deref(), limit + 1)
     });
     let mut groups = search.await.map_err(Problem::internal)?;
-    let has_more = groups.len() > limit;
-    groups.truncate(limit);
+    let mut page_bytes = paging::PageBytes::default();
+    let count = groups
+        .iter()
+        .take(limit)
+        .take_while(|group| page_bytes.try_add(group.name().len() + group.filter().len()))
+        .count();
+    let has_more = groups.len() > count;
+    groups.truncate(count);
     let last = groups.last().filter(|_| has_more);
     let next = last.map(|group| paging::encode_cursor(&format!("{}/{}", group.name(), group.filter())));
     Ok(Json(List { items: read_group_views(cluster, &roster, &groups).await, next }))

@@ -20,7 +20,7 @@ use utoipa::IntoParams;
 use crate::cluster::nodes::node_name;
 use crate::deferred::Deferred;
 use crate::extract::ApiQuery;
-use crate::paging::{MAX_PAGE_SIZE, decode_cursor, encode_cursor, page_size_or_default};
+use crate::paging::{MAX_PAGE_SIZE, PageBytes, decode_cursor, encode_cursor, page_size_or_default};
 use crate::problem::Problem;
 use crate::responses::{BadRequest, NodeStarting};
 use crate::sessions::subscription_view;
@@ -58,6 +58,7 @@ struct SubscriptionSearch<'a> {
     query: &'a ListSubscriptionsQuery,
     limit: usize,
     page: SubscriptionList,
+    page_bytes: PageBytes,
 }
 
 impl SubscriptionSearch<'_> {
@@ -129,7 +130,8 @@ impl SubscriptionSearch<'_> {
             if **filter <= *after_filter || !self.matches(filter) {
                 continue;
             }
-            if let Some(last) = self.page.items.get(self.limit - 1) {
+            let fits = self.page.items.len() < self.limit && self.page_bytes.try_add(filter.len());
+            if let Some(last) = self.page.items.last().filter(|_| !fits) {
                 let cursor = format!("{}{CURSOR_SEPARATOR}{}", last.clientid, last.subscription.filter);
                 self.page.next = Some(encode_cursor(&cursor));
                 return;
@@ -184,8 +186,14 @@ pub(super) async fn list_subscriptions(
     // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
     let roster = cluster.get()?.roster().clone();
     let listing = spawn_blocking(move || {
-        SubscriptionSearch { roster: &roster, query: &query, limit, page: SubscriptionList::default() }
-            .run(cursor.as_deref())
+        SubscriptionSearch {
+            roster: &roster,
+            query: &query,
+            limit,
+            page: SubscriptionList::default(),
+            page_bytes: PageBytes::default(),
+        }
+        .run(cursor.as_deref())
     });
     listing.await.map(Json).map_err(|cause| Problem::internal(format!("the subscriptions cannot be listed: {cause}")))
 }

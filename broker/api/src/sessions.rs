@@ -66,6 +66,7 @@ pub struct SessionView {
 pub struct SessionDetails {
     #[serde(flatten, deserialize_with = "crate::lenient::flattened")]
     pub session: SessionView,
+    /// The first 2 MiB of them. `GET /api/v1/subscriptions` lists all.
     pub subscriptions: Vec<SubscriptionView>,
     /// The QoS 1 and 2 messages that are queued for the client. Null if the session ends with its connection, or if
     /// no node with a replica of the queue responds.

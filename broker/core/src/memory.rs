@@ -117,7 +117,7 @@ impl MemoryGovernor {
         self.spare_bytes().max(MIN_WAITING_INPUT_BYTES)
     }
 
-    /// Returns whether the rest of a packet may be read under pressure. Only a few large ones may, because otherwise all would
+    /// Returns whether a packet may take this much memory now. Only a few large ones may, because otherwise all would
     /// grow together and none would be completed. The admission lasts until the connection's buffers shrink.
     pub(crate) fn admit_packet(&self, connection: u64, packet_bytes: u64) -> bool {
         if packet_bytes <= MAX_UNADMITTED_PACKET_BYTES {

@@ -48,7 +48,8 @@ async fn damaged_message_gets_its_receipt_and_dead_letter_and_all_others_arrive(
     let mut worker = RawClient::connect(node.mqtt(), &ClientOptions::v5("worker")).await;
     worker.subscribe("$share/workers/to/#", QoS::AtLeastOnce).await;
     for number in 1..100 {
-        assert!(worker.next_message(HANG_TIMEOUT).await.payload == numbered_payload(number), "{number}");
+        let payload = worker.next_message(HANG_TIMEOUT).await.payload;
+        assert!(payload == numbered_payload(number), "{:?} instead of {number}", &payload[..4]);
     }
     assert_receives(node, 0, 1..100).await;
     let receipt: Value = serde_json::from_slice(&backend.next_message(HANG_TIMEOUT).await.payload).unwrap();

@@ -181,7 +181,7 @@ async fn subscribe_all(client: &mut RawClient, filters: &[String]) -> Vec<Reason
     client.subscribe_with(&filters, SubscribeProperties::default()).await.reasons
 }
 
-#[apply(simulated!)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_filters_stay_within_memory_budget() {
     let cluster = PROFILE.start(1).await;
     let node = &cluster.nodes[0];
@@ -202,7 +202,7 @@ async fn session_filters_stay_within_memory_budget() {
 
 /// Subscribes to 50,000 event filters and unsubscribes again, which would take many minutes if it were quadratic in
 /// their number.
-#[apply(simulated!)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn session_can_hold_maximum_number_of_event_filters() {
     let cluster = PROFILE.start(1).await;
     let mut client = RawClient::connect(cluster.nodes[0].mqtt(), &ClientOptions::v5("many")).await;

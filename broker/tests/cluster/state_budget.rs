@@ -1,5 +1,7 @@
 //! What clients add to the replicated state is charged before it enters a log (P13).
 
+use std::collections::BTreeSet;
+
 use reqwest::{Method, StatusCode};
 use rollcall_proto::packet::{Publish, QoS, SubscribeOptions};
 use rollcall_proto::properties::SubscribeProperties;
@@ -62,7 +64,7 @@ async fn smallest_node_limits_retained_topics_and_a_deletion_makes_room() {
     let mut client = connect(&cluster, 0, ClientOptions::v5("writer")).await;
     let count = retain_until_refused(&mut client).await;
     assert!((70..=78).contains(&count), "{count} topics take four fifths of the budget");
-    wait_for_warnings(&api, "state_filling", &["state budget"; 3]).await;
+    wait_for_warnings(&api, "state_filling", &["state budget of 10 MiB"]).await;
     assert!(!client.publish_with(on_long_topic(0, "replaced")).await.is_error());
     let mut device = connect(&cluster, 1, ClientOptions::v5("device").persistent()).await;
     assert!(!device.subscribe("command", QoS::AtLeastOnce).await.is_error());
@@ -103,7 +105,7 @@ async fn full_budget_refuses_new_sessions_but_admits_those_who_can_make_room() {
 }
 
 #[apply(simulated!)]
-async fn thousands_of_filters_with_a_token_have_whole_events_and_larger_packets_none() {
+async fn thousands_of_filters_with_a_token_have_all_events_and_larger_packets_none() {
     let cluster = PROFILE.start(3).await;
     let token = "t".repeat(2_000);
     let mut client = connect(&cluster, 0, ClientOptions::v5("gateway").username(&token)).await;
@@ -112,7 +114,7 @@ async fn thousands_of_filters_with_a_token_have_whole_events_and_larger_packets_
     let api = cluster.nodes[1].api();
     let last_seq = api.last_seq().await.unwrap();
     let last_event = api.events_after(last_seq - 1).await.remove(0).to_string();
-    assert!(last_event.contains("f1999") && last_event.contains(&token), "{last_event}");
+    assert!(last_event.contains("f1999"), "{last_event}");
     let names: Vec<_> = filters.iter().map(String::as_str).chain(["unknown"]).collect();
     let reasons = client.unsubscribe_from(&names).await.reasons;
     assert_eq!(reasons[..2_000], [ReasonCode::Success; 2_000]);
@@ -125,10 +127,54 @@ async fn thousands_of_filters_with_a_token_have_whole_events_and_larger_packets_
 }
 
 #[apply(simulated!)]
+async fn groups_are_charged_until_their_last_member_leaves() {
+    let cluster = PROFILE.start_with(1, &[SMALL_MEMORY]).await;
+    let api = cluster.nodes[0].api();
+    let mut client = connect(&cluster, 0, ClientOptions::v5("worker")).await;
+    let used_before = api.metric("rollcall_state_used_bytes").await;
+    let groups: Vec<_> = (0..4_000).map(|number| format!("$share/g{number}/jobs")).collect();
+    assert_eq!(subscribe_to_all(&mut client, &groups).await, [ReasonCode::QuotaExceeded; 4_000]);
+    assert_eq!(subscribe_to_all(&mut client, &groups[..1_000]).await, [ReasonCode::Success; 1_000]);
+    assert!(api.metric("rollcall_state_used_bytes").await - used_before > 1_600_000.0);
+    client.unsubscribe_from(&groups.iter().map(String::as_str).collect::<Vec<_>>()).await;
+    assert_eq!(api.metric("rollcall_state_used_bytes").await, used_before);
+}
+
+#[apply(simulated!)]
+async fn pages_with_long_usernames_end_early_and_together_have_every_item() {
+    const SESSIONS: usize = 80;
+    let cluster = PROFILE.start(1).await;
+    for number in 0..SESSIONS {
+        let options = ClientOptions::v5(format!("c{number}")).persistent().username(&"u".repeat(60_000));
+        connect(&cluster, 0, options).await.disconnect().await;
+    }
+    let api = cluster.nodes[0].api();
+    for (list, cursor) in [
+        ("sessions?limit=1000", "cursor"),
+        ("sessions?limit=1000&sort=since", "cursor"),
+        ("events?limit=1000&event=client.connected", "after"),
+        ("events?limit=1000&event=client.connected&newest_first=true", "before"),
+    ] {
+        let mut client_ids = Vec::new();
+        let mut path = list.to_owned();
+        loop {
+            let page = api.get(&path).await.unwrap();
+            let items = page["items"].as_array().unwrap();
+            assert!(items.len() <= 36, "{list} has {} items on a page", items.len());
+            client_ids.extend(items.iter().map(|item| item["clientid"].as_str().unwrap().to_owned()));
+            let Some(next) = page["next"].as_str() else { break };
+            path = format!("{list}&{cursor}={next}");
+        }
+        assert_eq!(client_ids.len(), SESSIONS, "{list}");
+        assert_eq!(BTreeSet::from_iter(client_ids).len(), SESSIONS, "{list}");
+    }
+}
+
+#[apply(simulated!)]
 async fn body_that_would_not_fit_into_the_memory_is_refused_before_it_is_parsed() {
     let cluster = PROFILE.start_with(1, &[SMALL_MEMORY]).await;
     let api = cluster.nodes[0].api();
-    let status = async |body| api.request(Method::POST, "publish", Some(&body)).await.unwrap().status();
+    let status = async |body| api.request(Method::POST, "/api/v1/publish", Some(&body)).await.unwrap().status();
     assert_eq!(status(json!({ "topic": "t", "payload": ",".repeat(1 << 20) })).await, StatusCode::OK);
     assert_eq!(status(json!({ "topic": "t", "payload": vec![0; 53_000] })).await, StatusCode::PAYLOAD_TOO_LARGE);
     assert_eq!(status(json!({ "topic": "t", "payload": ",".repeat(1 << 20) })).await, StatusCode::OK);

@@ -11,8 +11,8 @@ use rollcall_util::clock::{boottime, wall_ms};
 use rollcall_util::watch::WatchExt as _;
 use tokio::sync::watch;
 
+use super::state_budget::StateBudget;
 use crate::NodeFailure;
-use crate::admission::state_budget::StateBudget;
 use crate::consensus::groups::RaftGroups;
 use crate::consensus::lease::NodeLeases;
 use crate::node::config::ClusterNodeConfig;

@@ -23,9 +23,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::commands::unexpected_outcome;
 use super::{ConnectAttempt, InboxGrant, Sessions};
 use crate::admission::ReachedLimit;
-use crate::admission::state_budget::{StateGrowth, StateReservation, TenantShare};
 use crate::consensus::error::ClusterError;
 use crate::consensus::peer_monitor::silence_until_lease_expiry;
+use crate::consensus::state_budget::{StateGrowth, StateReservation, TenantShare};
 use crate::replica::pending::{ClaimGuard, RosterResponse, release_before_connack};
 use crate::shard::InboxReader;
 use crate::tenants::session_memory_share;
@@ -243,18 +243,20 @@ impl Sessions {
             // The will that it replaces stays in the roster for a while, if the takeover publishes it.
             bytes = bytes.max(will_bytes);
         }
-        if replaced_bytes.is_some() && bytes <= will_bytes.min(MAX_SMALL_WILL_BYTES) + MAX_RETURN_GROWTH_BYTES {
-            return self.state_budget.reserve(StateGrowth::Connection, bytes, None);
-        }
-        let share = self.replica.tenant_of(client_id).map(|tenant| self.session_share_of(tenant));
-        let is_small = claim.session_expiry_secs == 0 && bytes <= MAX_CONNECTION_SESSION_BYTES;
+        let is_returning =
+            replaced_bytes.is_some() && bytes <= will_bytes.min(MAX_SMALL_WILL_BYTES) + MAX_RETURN_GROWTH_BYTES;
+        let tenant = self.replica.tenant_of(client_id).filter(|_| bytes > 0);
+        let share = tenant.map(|tenant| self.session_share_of(tenant, is_returning));
+        let is_small = is_returning || (claim.session_expiry_secs == 0 && bytes <= MAX_CONNECTION_SESSION_BYTES);
         self.state_budget.reserve(if is_small { StateGrowth::Connection } else { StateGrowth::Session }, bytes, share)
     }
 
-    fn session_share_of<'a>(&self, tenant: &'a str) -> TenantShare<'a> {
+    fn session_share_of<'a>(&self, tenant: &'a str, is_returning: bool) -> TenantShare<'a> {
         let budget_bytes = self.state_budget.current_use().budget_bytes;
         let roster = self.replica.roster();
-        let max_bytes = session_memory_share(TenantQuotas::of(roster.registry(), tenant), budget_bytes);
+        let share = session_memory_share(TenantQuotas::of(roster.registry(), tenant), budget_bytes);
+        // Offline sessions have no will, so they can have filled the share by the time that their clients return with one.
+        let max_bytes = if is_returning { share.saturating_add(share / 2) } else { share };
         let used = roster.sessions().of_tenant(tenant);
         let will_bytes = used.will_bytes + roster.wills().bytes_of_tenant(tenant);
         let used_bytes = cost::session_bytes(used.sessions, used.name_bytes, will_bytes);

@@ -14,11 +14,11 @@ use tokio::time::timeout;
 
 use super::OperationError;
 use super::commands::{RosterCommands, unexpected_outcome};
-use crate::admission::state_budget::{StateBudget, StateGrowth, StateReservation};
 use crate::consensus::changes::ChangeStatus;
 use crate::consensus::error::ClusterError;
 use crate::consensus::groups::RaftGroups;
 use crate::consensus::leader_client::{LeaderAccess, LeaderClient};
+use crate::consensus::state_budget::{StateBudget, StateGrowth, StateReservation};
 use crate::node::config::ClusterNodeConfig;
 use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;

@@ -18,8 +18,9 @@ use rollcall_util::watch::WatchExt as _;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
+use super::admit::StoragePermit;
 use super::inboxes::remaining_lifetime_ms;
-use crate::admission::{ReachedLimit, StoragePermit};
+use crate::admission::ReachedLimit;
 use crate::consensus::error::ClusterError;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::payload_pool::PayloadPool;

@@ -12,9 +12,9 @@ use rollcall_state::roster::RosterSession;
 
 use super::Inboxes;
 use super::commands::RosterCommands;
-use crate::admission::state_budget::StateBudget;
 use crate::consensus::error::ClusterError;
 use crate::consensus::peer_monitor::PeerMonitor;
+use crate::consensus::state_budget::StateBudget;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::replica::RosterReplica;

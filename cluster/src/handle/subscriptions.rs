@@ -14,8 +14,8 @@ use rollcall_state::tenants::TenantQuotas;
 use super::Sessions;
 use super::commands::unexpected_outcome;
 use crate::admission::ReachedLimit;
-use crate::admission::state_budget::{StateGrowth, StateReservation};
 use crate::consensus::error::ClusterError;
+use crate::consensus::state_budget::{StateGrowth, StateReservation};
 use crate::tenants::with_default_shares;
 
 /// A slice ends once its filters have this much [work](cost::subscription_work_bytes). That is about 500 short ones.
@@ -81,11 +81,8 @@ impl Sessions {
         limits: SubscriptionLimits,
     ) -> Vec<Result<SubscribeOutcome, ClusterError>> {
         let SubscriptionLimits { max_filters, max_bytes, is_checked_for_tenants } = limits;
-        let max_tenant_bytes = self.replica.tenant_of(client_id).and_then(|tenant| {
-            let stored = TenantQuotas::of(self.replica.roster().registry(), tenant);
-            with_default_shares(stored, &self.config, self.state_budget.current_use().budget_bytes)
-                .max_subscription_bytes
-        });
+        let tenant = self.replica.tenant_of(client_id);
+        let max_tenant_bytes = tenant.and_then(|tenant| self.max_bytes_of_tenant(tenant, requests.iter().flatten()));
         let name_bytes = self.replica.roster().sessions().name_bytes_of(client_id);
         let work = requests.iter().flatten().map(|each| cost::subscription_work_bytes(name_bytes, &each.filter));
         let is_one_slice = work.sum::<u64>() <= MAX_SLICE_BYTES;
@@ -117,10 +114,24 @@ impl Sessions {
         results.into_iter().map(to_outcome).collect()
     }
 
+    /// Returns what the subscriptions of a tenant may cost after these. Its default share includes the cost of its groups.
+    fn max_bytes_of_tenant<'a>(&self, tenant: &str, added: impl Iterator<Item = &'a Subscription>) -> Option<u64> {
+        let budget_bytes = self.state_budget.current_use().budget_bytes;
+        let roster = self.replica.roster();
+        let stored = TenantQuotas::of(roster.registry(), tenant);
+        stored.max_subscription_bytes.or_else(|| {
+            let groups = roster.shared_groups();
+            let group_bytes =
+                groups.cost_bytes_of_tenant(tenant) + groups.max_growth_bytes(added.map(|each| &*each.filter));
+            let share = with_default_shares(stored, &self.config, budget_bytes).max_subscription_bytes?;
+            Some(share.saturating_sub(group_bytes))
+        })
+    }
+
     async fn subscribe_at_once(&self, command: SubscribeCommand) -> CommittedOutcome {
         // The local roster may lag, so the log decides about the limits of the session and its tenant.
         let added_bytes = self.replica.roster().sessions().check_subscribe(&command).unwrap_or_default();
-        let _reservation = self.reserve_subscriptions(command.client_id(), added_bytes)?;
+        let _reservation = self.reserve_subscriptions(&command, added_bytes)?;
         self.propose_subscribe(command).await
     }
 
@@ -135,7 +146,7 @@ impl Sessions {
         if event_bytes.sum::<u64>() > MAX_EVENT_BYTES_PER_REQUEST {
             return Err(ReachedLimit::PacketEvents.into());
         }
-        let mut reservation = self.reserve_subscriptions(command.client_id(), added_bytes)?;
+        let mut reservation = self.reserve_subscriptions(&command, added_bytes)?;
         let subscriptions = std::mem::take(&mut command.subscriptions);
         let mut all_existed = Vec::with_capacity(subscriptions.len());
         let mut first_seq = None;
@@ -162,11 +173,18 @@ impl Sessions {
         Ok((SubscribeOutcome::Accepted { seq: first_seq.unwrap_or_default(), existed: all_existed }, last_index))
     }
 
-    fn reserve_subscriptions(&self, client_id: &ClientId, bytes: u64) -> Result<StateReservation<'_>, ReachedLimit> {
+    /// Reserves the cost of a command's new subscriptions, and that of the groups that they create.
+    fn reserve_subscriptions(
+        &self,
+        command: &SubscribeCommand,
+        added_bytes: u64,
+    ) -> Result<StateReservation<'_>, ReachedLimit> {
+        let filters = command.subscriptions.iter().map(|each| &*each.filter);
+        let bytes = added_bytes + self.replica.roster().shared_groups().max_growth_bytes(filters);
         let stays_small = |session: &RosterSession| {
             !session.durable && session.subscriptions.cost_bytes() + bytes <= MAX_CONNECTION_SUBSCRIPTION_BYTES
         };
-        let is_small = self.replica.roster().sessions().get(client_id).is_some_and(stays_small);
+        let is_small = self.replica.roster().sessions().get(command.client_id()).is_some_and(stays_small);
         self.state_budget.reserve(if is_small { StateGrowth::Connection } else { StateGrowth::Session }, bytes, None)
     }
 

@@ -40,6 +40,11 @@ impl RecordedEvent {
         Arc::new(RecordedEvent { size_bytes: event.encoded_len(), event, rendered: OnceLock::new() })
     }
 
+    /// Returns the size of the encoded event.
+    pub fn size_bytes(&self) -> usize {
+        self.size_bytes
+    }
+
     /// Returns the rendered event. `render` runs only once, however many readers there are.
     pub fn rendered(&self, render: impl FnOnce(&LifecycleEvent) -> Bytes) -> &Bytes {
         self.rendered.get_or_init(|| render(&self.event))
@@ -50,6 +55,7 @@ impl RecordedEvent {
 const EVENTS_PER_READ: usize = 10_000;
 /// A read or a write ends once its events have this size.
 const MAX_BYTES_PER_READ: usize = 1 << 20;
+const MAX_BYTES_PER_CLIENT_READ: usize = 2 << 20;
 /// The cache holds fewer events if they are larger than this on average.
 const MAX_AVERAGE_CACHED_BYTES: usize = 2 << 10;
 /// The disk holds fewer events if they are larger than this on average.
@@ -202,9 +208,14 @@ impl EventFeed {
         candidates.truncate(limit);
         let last = candidates.last().copied().filter(|_| candidates.len() == limit);
         let mut found = Vec::with_capacity(candidates.len());
+        let mut bytes = 0;
         for seq in candidates {
             let record = self.read(Seq(seq - 1), 1)?.pop();
+            bytes += record.as_ref().map_or(0, |record| record.size_bytes);
             found.extend(record.filter(|record| record.event.seq == seq && record.event.client_id == client_id));
+            if bytes >= MAX_BYTES_PER_CLIENT_READ {
+                return Ok((found, Some(seq)));
+            }
         }
         Ok((found, last))
     }

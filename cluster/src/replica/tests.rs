@@ -228,10 +228,9 @@ fn will_keeps_the_recipients_of_its_log_entry_also_in_a_snapshot() {
 #[test]
 fn unknown_feature_level_stops_replica() {
     let fixture = ReplicaFixture::with_node_up();
-    let next =
-        RosterCommand { kind: Some(roster_command::Kind::RaiseLevel(RaiseLevel { level: MAX_SUPPORTED_LEVEL + 1 })) };
-    let batch =
-        RosterBatch { node: ME.0, node_epoch: EPOCH.0, number: 100, commands: vec![next], ..RosterBatch::default() };
+    let raise = |level| RosterCommand { kind: Some(roster_command::Kind::RaiseLevel(RaiseLevel { level })) };
+    let commands = (fixture.replica.roster().level() + 1..=MAX_SUPPORTED_LEVEL + 1).map(raise).collect();
+    let batch = RosterBatch { node: ME.0, node_epoch: EPOCH.0, number: 100, commands, ..RosterBatch::default() };
     let refused =
         fixture.replica.apply(LogIndex(fixture.index + 1), LogTime(fixture.now), &batch.encode_to_vec().into());
     assert!(refused.unwrap_err().to_string().contains("start a newer version"));

@@ -16,19 +16,17 @@ use rollcall_proto::message::Message;
 use rollcall_schema::ids::{GroupId, LogIndex};
 use rollcall_schema::node::{StoredByTenant, TenantStorageReply, TenantStorageRequest};
 use rollcall_schema::roster::TenantQuota;
-use rollcall_schema::shard::InboxTarget;
 use rollcall_schema::shard::{RetainedLimits, ShardTargets, SweepExpired, shard_command};
 use rollcall_state::cost;
-use rollcall_state::delayed::DELAYED_SHARD;
 use rollcall_state::shared_group::tenant_of_inbox;
 use rollcall_state::tenants::TenantQuotas;
 use rollcall_util::clock::boottime;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use crate::admission::state_budget::StateGrowth;
 use crate::admission::{NotAdmitted, ReachedLimit, WaitCause};
 use crate::consensus::error::ClusterError;
+use crate::consensus::state_budget::StateGrowth;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::task::spawn_boxed;
 use crate::replica::RosterReplica;
@@ -101,27 +99,22 @@ impl TenantStorage {
         inboxes: &[ShardTargets],
         priority: StoragePriority,
     ) -> Result<(), NotAdmitted> {
-        let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Ok(()) };
         let targets = inboxes.iter().flat_map(|shard| &shard.targets);
-        let copies = targets.filter(|target| tenant_of_inbox(&target.client_id) == Some(tenant)).count() as u64;
-        self.reserve_copies(tenant, message, copies, priority, inboxes.iter().map(ShardTargets::shard))
+        let count =
+            |tenant: &str| targets.filter(|each| tenant_of_inbox(&each.client_id) == Some(tenant)).count() as u64;
+        self.reserve_copies(message, count, priority, inboxes.iter().map(ShardTargets::shard))
     }
 
-    /// Like [`Self::reserve_queued`], for a delayed message.
-    pub(crate) fn reserve_delayed(&self, message: &Message) -> Result<(), NotAdmitted> {
-        let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Ok(()) };
-        self.reserve_copies(tenant, message, 1, StoragePriority::Refusable, [DELAYED_SHARD])
-    }
-
-    fn reserve_copies(
+    /// Like [`Self::reserve_queued`], for this many copies in these shards.
+    pub(crate) fn reserve_copies(
         &self,
-        tenant: &str,
         message: &Message,
-        copies: u64,
+        count_copies: impl FnOnce(&str) -> u64,
         priority: StoragePriority,
         shards: impl IntoIterator<Item = GroupId>,
     ) -> Result<(), NotAdmitted> {
-        let Some((account, cost, allowance)) = self.queue_cost(tenant, message, copies, priority) else {
+        let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Ok(()) };
+        let Some((account, cost, allowance)) = self.queue_cost(tenant, message, count_copies(tenant), priority) else {
             return Ok(());
         };
         let mut account = account.lock();
@@ -153,19 +146,26 @@ impl TenantStorage {
     /// # Errors
     /// If it must wait or be refused.
     pub fn reserve_copy(&self, message: &Message, client_id: &str, shard: GroupId) -> Result<(), NotAdmitted> {
-        if self.replica.tenant_of(client_id).is_none() {
-            return Ok(());
-        }
-        let targets = vec![InboxTarget { client_id: client_id.to_owned(), ..InboxTarget::default() }];
-        self.reserve_queued(message, &[ShardTargets { shard: shard.0, targets }], StoragePriority::Refusable)
+        let count = |tenant: &str| (self.replica.tenant_of(client_id) == Some(tenant)).into();
+        self.reserve_copies(message, count, StoragePriority::Refusable, [shard])
     }
 
     /// Like [`Self::reserve_copy`], and waits for the readings that it needs. Returns whether there is room.
     pub async fn wait_to_reserve_copy(self: &Arc<Self>, message: &Message, client_id: &str, shard: GroupId) -> bool {
+        self.decide(message, || self.reserve_copy(message, client_id, shard)).await.is_ok()
+    }
+
+    /// Repeats a reservation for a message until the figures of its tenant are known.
+    pub(crate) async fn decide<T>(
+        self: &Arc<Self>,
+        message: &Message,
+        reserve: impl Fn() -> Result<T, NotAdmitted>,
+    ) -> Result<T, ReachedLimit> {
         loop {
-            match self.reserve_copy(message, client_id, shard) {
+            match reserve() {
+                Ok(reserved) => return Ok(reserved),
                 Err(NotAdmitted::Wait(_)) => self.refresh(&message.topic).await,
-                decided => return decided.is_ok(),
+                Err(NotAdmitted::Refuse(limit)) => return Err(limit),
             }
         }
     }
@@ -192,7 +192,7 @@ impl TenantStorage {
         &self,
         message: &Message,
         priority: StoragePriority,
-    ) -> Result<RetainedRoom, WaitCause> {
+    ) -> Result<RetainedRoom, NotAdmitted> {
         let tenant = self.replica.tenant_of(&message.topic);
         if message.payload.is_empty() {
             if let Some(tenant) = tenant {
@@ -240,16 +240,6 @@ impl TenantStorage {
             account.charge(cost, [shard]);
         }
         Some(RetainedRoom { topic_limit, byte_limit })
-    }
-
-    /// Like [`Self::reserve_retained`] for a will, and waits for the readings that it needs.
-    pub(crate) async fn wait_to_retain_will(self: &Arc<Self>, will: &Message) -> RetainedRoom {
-        loop {
-            match self.reserve_retained(will, StoragePriority::Accepted) {
-                Ok(room) => return room,
-                Err(_) => self.refresh(&will.topic).await,
-            }
-        }
     }
 
     fn allowance(&self, quota: u64, priority: StoragePriority) -> Allowance {

@@ -22,7 +22,7 @@ use rollcall_util::clock::wall_ms;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::admission::{NotAdmitted, ReachedLimit};
+use crate::admission::ReachedLimit;
 use crate::consensus::error::ClusterError;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::roster_queue::RosterClient;
@@ -104,7 +104,8 @@ impl WillPublisher {
         let mut responses = Vec::with_capacity(firing.len());
         for will in firing {
             let Some(message) = from_body(will.will.message.clone(), None) else { continue };
-            let room = self.tenant_storage.wait_to_retain_will(&message).await;
+            let reserve = || self.tenant_storage.reserve_retained(&message, StoragePriority::Accepted);
+            let room = self.tenant_storage.decide(&message, reserve).await.unwrap_or_default();
             let shard = self.replica.roster().shards().shard_of(&message.topic);
             let retain = SetRetained {
                 message: will.will.message.clone(),
@@ -194,21 +195,19 @@ impl WillPublisher {
     /// Like [`Self::inbox_targets`], but without the inboxes of a tenant that is above its quota. Its clients could otherwise
     /// fill the disks with wills.
     async fn admitted_targets(&self, matched: &MatchedWill, message: &Message) -> Vec<ShardTargets> {
-        loop {
+        let reserve = || {
+            let inboxes = self.inbox_targets(matched, message);
+            self.tenant_storage.reserve_queued(message, &inboxes, StoragePriority::Accepted).map(|()| inboxes)
+        };
+        self.tenant_storage.decide(message, reserve).await.unwrap_or_else(|_| {
+            self.replica.observer().on_will_over_quota(message, TenantQuota::QueuedBytes);
             let mut inboxes = self.inbox_targets(matched, message);
-            match self.tenant_storage.reserve_queued(message, &inboxes, StoragePriority::Accepted) {
-                Ok(()) => return inboxes,
-                Err(NotAdmitted::Wait(_)) => self.tenant_storage.refresh(&message.topic).await,
-                Err(NotAdmitted::Refuse(_)) => {
-                    self.replica.observer().on_will_over_quota(message, TenantQuota::QueuedBytes);
-                    for shard in &mut inboxes {
-                        shard.targets.retain(|target| tenant_of_inbox(&target.client_id).is_none());
-                    }
-                    inboxes.retain(|shard| !shard.targets.is_empty());
-                    return inboxes;
-                }
+            for shard in &mut inboxes {
+                shard.targets.retain(|target| tenant_of_inbox(&target.client_id).is_none());
             }
-        }
+            inboxes.retain(|shard| !shard.targets.is_empty());
+            inboxes
+        })
     }
 
     /// Returns the persistent sessions and the queues of groups that should receive a will, grouped by shard.

@@ -131,13 +131,13 @@ macro_rules! with_components {
 }
 pub(super) use with_components;
 
-use crate::admission::state_budget::StateBudget;
 use crate::consensus::groups::RaftGroups;
 use crate::consensus::leader_client::LeaderAccess;
 use crate::consensus::leader_service::LeaderService;
 use crate::consensus::lease::NodeLeases;
 use crate::consensus::local_status::LocalStatus;
 use crate::consensus::peer_monitor::PeerMonitor;
+use crate::consensus::state_budget::StateBudget;
 use crate::node::config::ClusterNodeConfig;
 use crate::node::disk_health::DiskHealth;
 use crate::node::disk_space::DiskSpaceMonitor;

@@ -12,11 +12,13 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use rollcall_proto::client_id::ClientId;
 use rollcall_proto::message::Message;
 use rollcall_proto::tenant::Tenant;
 use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::NodeId;
 use rollcall_schema::node::{RateDemand, TenantDemandReply, TenantDemandRequest};
+use rollcall_state::roster::RosterSession;
 use rollcall_state::tenants::TenantQuotas;
 use rollcall_util::clock::boottime;
 use tokio::sync::Notify;
@@ -25,7 +27,7 @@ use tokio::time::{sleep, timeout};
 use crate::replica::RosterReplica;
 use crate::transport::peers::PeerConnections;
 use meter::{RateMeter, share_beside};
-use wills::WillMeter;
+use wills::{WillLimits, WillMeter};
 
 /// How often a node that needs more than its part asks the others.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -131,27 +133,25 @@ impl TenantRates {
         })
     }
 
-    /// Charges a will that has been published.
-    pub fn charge_will(&self, will: &Message) {
-        let Some(tenant) = self.replica.tenant_of(&will.publisher).and_then(|name| Tenant::parse(name).ok()) else {
-            return;
-        };
-        if let Some((meters, quotas, session_count)) = self.will_limits_of(&tenant) {
-            meters.lock().wills.charge(charged_bytes(&tenant, will), session_count, quotas, boottime());
+    /// Charges the will of a connection on this node that has ended. Call it before the session is released.
+    pub fn charge_will(&self, tenant: &Tenant, client_id: &ClientId) {
+        if let Some((meters, limits)) = self.will_limits_of(tenant) {
+            let bytes = self.replica.roster().sessions().get(client_id).map_or(0, RosterSession::will_bytes);
+            meters.lock().wills.charge(bytes as usize, limits, boottime());
         }
     }
 
     /// Returns whether the wills of a tenant are within its rates, so that a client may connect with another one.
     pub(crate) fn admits_will(&self, tenant: &Tenant) -> bool {
-        self.will_limits_of(tenant)
-            .is_none_or(|(meters, quotas, session_count)| meters.lock().wills.admits(session_count, quotas, boottime()))
+        self.will_limits_of(tenant).is_none_or(|(meters, limits)| meters.lock().wills.admits(limits, boottime()))
     }
 
-    fn will_limits_of(&self, tenant: &Tenant) -> Option<(SharedMeters, TenantQuotas, u64)> {
-        let meters = self.limits_of(tenant)?.meters;
+    fn will_limits_of(&self, tenant: &Tenant) -> Option<(SharedMeters, WillLimits)> {
+        let RateLimits { meters, equal_share } = self.limits_of(tenant)?;
         let roster = self.replica.roster();
         let session_count = roster.sessions().of_tenant(tenant.name()).sessions;
-        Some((meters, TenantQuotas::of(roster.registry(), tenant.name()), session_count))
+        let quotas = TenantQuotas::of(roster.registry(), tenant.name());
+        Some((meters, WillLimits { quotas, session_count, share: equal_share }))
     }
 
     fn current_limits<'a>(&self, limiter: &'a mut RateLimiter, tenant: &Tenant) -> Option<&'a RateLimits> {
@@ -191,7 +191,8 @@ impl TenantRates {
             let now = boottime();
             table.by_tenant.retain(|_, meters| {
                 let demand = meters.lock().demand(now);
-                let has_debt = demand.messages.max(demand.bytes).is_infinite() || !meters.lock().wills.is_idle(now);
+                let has_debt =
+                    demand.messages.max(demand.bytes).is_infinite() || !meters.lock().wills.is_idle(equal_share, now);
                 Arc::strong_count(meters) > 1 || has_debt
             });
             table.len_after_cleanup = table.by_tenant.len();

@@ -12,6 +12,10 @@ pub(crate) const SUBSCRIPTION_BYTES: u64 = 160;
 const ROUTE_BYTES: u64 = 608;
 /// One node in the topic trie.
 const TOPIC_LEVEL_BYTES: u64 = 64;
+/// The entries of a shared subscription's group in the roster and in its route.
+const GROUP_BYTES: u64 = 1_536;
+/// The inboxes, the dispatcher and the streams of a group's queue.
+const GROUP_QUEUE_BYTES: u64 = 16 << 10;
 const RETAINED_TOPIC_BYTES: u64 = 160;
 const REGISTRY_ENTRY_BYTES: u64 = 128;
 /// An event without the text that its client has chosen.
@@ -45,6 +49,12 @@ pub fn subscription_cost_bytes(filter: &str) -> u64 {
 /// Returns the part of [`subscription_cost_bytes`] that all subscriptions to a filter share.
 pub(crate) fn route_bytes(filter: &str) -> u64 {
     ROUTE_BYTES + filter.split('/').count() as u64 * TOPIC_LEVEL_BYTES + filter.len() as u64
+}
+
+/// Returns the cost of the group of a shared subscription, on top of that of its members' subscriptions.
+pub(crate) fn group_bytes(subscription: &str, has_queue: bool) -> u64 {
+    let text_bytes = subscription.len() as u64;
+    GROUP_BYTES + 2 * text_bytes + if has_queue { GROUP_QUEUE_BYTES + 12 * text_bytes } else { 0 }
 }
 
 /// Returns the cost of a retained message without its body, which can be moved to a file.

@@ -176,9 +176,10 @@ impl Roster {
         self.sessions.will_bytes() + self.wills.waiting_bytes() + self.wills.due_bytes()
     }
 
-    /// Returns the [cost](crate::cost) of the sessions, subscriptions, wills and registry entries. The routes come on top.
+    /// Returns the [cost](crate::cost) of the sessions, subscriptions, groups, wills and registry entries. The routes come on top.
     pub fn cost_bytes(&self) -> u64 {
-        self.sessions.cost_bytes() + self.wills.waiting_bytes() + self.wills.due_bytes() + self.registry.cost_bytes()
+        let will_bytes = self.wills.waiting_bytes() + self.wills.due_bytes();
+        self.sessions.cost_bytes() + self.shared_groups().cost_bytes() + will_bytes + self.registry.cost_bytes()
     }
 
     /// Returns why a group has no queue although it has a persistent member.

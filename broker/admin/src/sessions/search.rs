@@ -6,7 +6,7 @@ use rollcall_api::sessions::SessionView;
 use rollcall_cluster::Cluster;
 use rollcall_state::roster::{SessionFilter, SessionOrder};
 
-use crate::paging::encode_cursor;
+use crate::paging::{PageBytes, encode_cursor};
 use crate::sessions::session_view;
 
 /// How long an unsorted search for sessions may run before it returns a short page.
@@ -44,7 +44,14 @@ impl SessionSearch {
     fn sorted_page_from_local_roster(&self, cluster: &Cluster, order: SessionOrder) -> SessionSearchPage {
         // Cloning the roster is cheap because the copy shares its pages, so the lock is held only briefly.
         let roster = cluster.roster().clone();
-        let page = roster.list_sessions_sorted(&self.filter, order, self.after.as_deref(), self.limit);
+        let list = |limit| roster.list_sessions_sorted(&self.filter, order, self.after.as_deref(), limit);
+        let mut page = list(self.limit);
+        let mut page_bytes = PageBytes::default();
+        let fitting = page.items.iter().take_while(|(id, session)| page_bytes.try_add(session.name_bytes(id) as usize));
+        let count = fitting.count();
+        if count < page.items.len() {
+            page = list(count);
+        }
         SessionSearchPage {
             items: page.items.iter().map(|(id, session)| session_view(&roster, id, session)).collect(),
             next: page.next_cursor.as_deref().map(encode_cursor),
@@ -59,12 +66,19 @@ impl SessionSearch {
         let started_at = Instant::now();
         let mut after = self.after.clone();
         let mut found = SessionSearchPage { items: Vec::new(), next: None, total: None, seq: u64::MAX };
+        let mut page_bytes = PageBytes::default();
         loop {
             let roster = cluster.roster();
             let page = roster.list_sessions(&self.filter, after.as_deref(), self.limit - found.items.len());
-            found.items.extend(page.items.iter().map(|(id, session)| session_view(&roster, id, session)));
+            let fitting =
+                page.items.iter().take_while(|(id, session)| page_bytes.try_add(session.name_bytes(id) as usize));
+            found.items.extend(fitting.map(|(id, session)| session_view(&roster, id, session)));
             // Keep the `seq` of the first step, which is the lowest.
             found.seq = found.seq.min(page.seq.0);
+            if page_bytes.is_full() {
+                found.next = found.items.last().map(|last| encode_cursor(&last.clientid));
+                return found;
+            }
             found.next = page.next_cursor.as_deref().map(encode_cursor);
             after = page.next_cursor;
             if after.is_none() || found.items.len() == self.limit || started_at.elapsed() > UNSORTED_SEARCH_TIME_BUDGET

@@ -161,6 +161,13 @@ impl Connection {
     /// Counts the close, ends what the connection has not finished, and counts what is lost with it.
     fn record_close(&mut self, close: &SessionClose) {
         self.count_and_log_close(close);
+        // A tenant does not pay for the connections that a node ends in order to stop, or loses when it fails.
+        if let Some(tenant) = self.client.session.tenant()
+            && close.will.is_some()
+            && close.reason != DisconnectReason::GoAway
+        {
+            self.client.listener.cluster.tenants().rates.charge_will(tenant, self.client.session.client_id());
+        }
         self.cancel_attempt();
         self.publishes.discard_publish_queue(&mut self.client);
         self.client.count_discarded_publishes(self.backlog.publish_count());

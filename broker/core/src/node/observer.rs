@@ -147,7 +147,6 @@ impl ClusterObserver for NodeObserver {
     }
 
     fn on_will(&self, message: Arc<Message>, qos0_connections: Option<Qos0Connections>) {
-        self.cluster.tenants().rates.charge_will(&message);
         self.router.deliver_will(message, qos0_connections);
     }
 }

@@ -126,8 +126,8 @@ impl Router {
         // Counting comes last, because a batch that fails is repeated.
         self.meters.delayed_published.increment(publishers.len() as u64);
         for (publisher, refusal) in publishers.iter().zip(refusals) {
-            if let Some(cause) = refusal.and_then(DropCause::of_refusal) {
-                self.count_drop(publisher, cause);
+            if let Some(limit) = refusal {
+                self.count_refusal(publisher, limit);
             }
         }
         forbidden.iter().for_each(|message| self.count_forbidden_delayed(message));

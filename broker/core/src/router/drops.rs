@@ -2,7 +2,6 @@
 
 use rollcall_cluster::ReachedLimit;
 use rollcall_proto::client_id::ClientId;
-use rollcall_proto::message::Message;
 use rollcall_schema::ids::GroupId;
 use rollcall_state::inbox::ShardEffects;
 use rollcall_state::shared_group::subscription_of_inbox;
@@ -25,9 +24,9 @@ impl Router {
     }
 
     /// Counts a message that a limit has refused after it was acknowledged.
-    pub(super) fn count_refusal(&self, message: &Message, limit: ReachedLimit) {
+    pub(super) fn count_refusal(&self, publisher: &ClientId, limit: ReachedLimit) {
         if let Some(cause) = DropCause::of_refusal(limit) {
-            self.count_drop(&message.publisher, cause);
+            self.count_drop(publisher, cause);
         }
     }
 

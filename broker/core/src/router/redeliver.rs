@@ -73,7 +73,7 @@ impl Router {
                     }
                     Err(NotAdmitted::Wait(cause)) => self.cluster.wait_for(cause).await,
                     Err(NotAdmitted::Refuse(limit)) => {
-                        self.count_refusal(&message, limit);
+                        self.count_refusal(&message.publisher, limit);
                         break;
                     }
                 }

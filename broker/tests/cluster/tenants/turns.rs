@@ -67,6 +67,39 @@ async fn wills_beyond_the_rate_keep_further_wills_out() {
 }
 
 #[apply(simulated!)]
+async fn fleet_returns_with_its_wills_after_its_node_has_failed() {
+    const DEVICES: usize = 50;
+    let mut cluster = start(1, &[]).await;
+    save(&cluster, "tenants/acme", json!({ "publish_rate": 1 })).await;
+    for _ in 0..2 {
+        let mut devices = Vec::new();
+        for number in 0..DEVICES {
+            devices.push(connect(&cluster, 0, &options("acme", &format!("{number}")).will("gone", b"x")).await);
+        }
+        cluster.nodes[0].kill();
+        cluster.nodes[0].spawn();
+        cluster.nodes[0].wait_until_ready().await;
+    }
+}
+
+#[apply(simulated!)]
+async fn sessions_cannot_outgrow_their_share_by_returning() {
+    let cluster = start(1, &[SMALL_MEMORY]).await;
+    let sleeper = |number: usize| options("acme", &format!("{number}")).persistent();
+    for number in 0..1_200 {
+        connect(&cluster, 0, &sleeper(number)).await.disconnect().await;
+    }
+    let mut count = 0;
+    while connack_reason(&cluster, 0, &sleeper(count).will("gone", &[0; 4_000]).will_delay(3_600)).await
+        != ReasonCode::QuotaExceeded
+    {
+        count += 1;
+        assert!(count < 1_200, "nothing is refused");
+    }
+    assert!((800..950).contains(&count), "{count} wills fill the share and half as much again");
+}
+
+#[apply(simulated!)]
 async fn due_message_overtakes_the_backlog_of_another_tenant_which_keeps_its_order() {
     const BACKLOG: usize = 3_000;
     let cluster = start(1, &["listeners.tcp.delayed_publishing=true", "delayed.max_publish_rate=1000"]).await;

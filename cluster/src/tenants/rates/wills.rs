@@ -1,7 +1,7 @@
 //! Holds the wills of a tenant to its publish rates.
 //!
 //! A will can be neither refused nor held back when it is published. So it leaves a debt, during which the tenant's clients
-//! cannot connect with another one. Every node sees all wills, and so needs no share of the rates.
+//! cannot connect with another one. Each node charges the wills of its own connections to an equal share of the rates.
 
 use rollcall_proto::time::BootTime;
 use rollcall_state::tenants::TenantQuotas;
@@ -18,32 +18,41 @@ const MAX_DEBT_SECS: f64 = 300.0;
 #[derive(Debug, Default)]
 pub(super) struct WillMeter {
     bucket: TokenBucket,
-    /// The most sessions that the tenant has had. Those without expiry are gone by the time that their wills are charged.
+    /// The most sessions that the tenant has had. In an outage, those without expiry end one after the other.
     fleet_size: u64,
 }
 
+/// What a tenant's wills on this node are held to.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct WillLimits {
+    pub quotas: TenantQuotas,
+    /// The tenant's sessions in the whole cluster.
+    pub session_count: u64,
+    /// This node's part of the rates.
+    pub share: f64,
+}
+
 impl WillMeter {
-    /// Charges a will, while its tenant has `session_count` sessions.
-    pub fn charge(&mut self, bytes: usize, session_count: u64, quotas: TenantQuotas, now: BootTime) {
-        self.fleet_size = self.fleet_size.max(session_count + 1);
-        let rate = self.rate(quotas);
-        self.bucket.take(seconds_of(bytes, quotas), rate, now);
-        self.bucket.rescale(|spent| spent.min(rate.burst + MAX_DEBT_SECS));
+    pub fn charge(&mut self, bytes: usize, limits: WillLimits, now: BootTime) {
+        let rate = self.rate(limits);
+        self.bucket.take(seconds_of(bytes, limits.quotas), rate, now);
+        self.bucket.rescale(|spent| spent.min(rate.burst + MAX_DEBT_SECS * limits.share));
     }
 
-    /// Returns whether a client may bring another will, while its tenant has `session_count` sessions.
-    pub fn admits(&mut self, session_count: u64, quotas: TenantQuotas, now: BootTime) -> bool {
-        self.fleet_size = self.fleet_size.max(session_count + 1);
-        self.bucket.has(0.0, self.rate(quotas), now)
+    /// Returns whether a client may bring another will.
+    pub fn admits(&mut self, limits: WillLimits, now: BootTime) -> bool {
+        let rate = self.rate(limits);
+        self.bucket.has(0.0, rate, now)
     }
 
-    pub fn is_idle(&self, now: BootTime) -> bool {
-        self.bucket.spent(BucketRate::new(0, 1), now) == 0.0
+    pub fn is_idle(&self, share: f64, now: BootTime) -> bool {
+        self.bucket.spent(BucketRate { burst: 0.0, per_second: share }, now) == 0.0
     }
 
-    fn rate(&self, quotas: TenantQuotas) -> BucketRate {
-        let outage_secs = self.fleet_size as f64 * seconds_of(USUAL_WILL_BYTES, quotas);
-        BucketRate { burst: 1.0 + FREE_OUTAGES * outage_secs, per_second: 1.0 }
+    fn rate(&mut self, limits: WillLimits) -> BucketRate {
+        self.fleet_size = self.fleet_size.max(limits.session_count.max(1));
+        let outage_secs = self.fleet_size as f64 * seconds_of(USUAL_WILL_BYTES, limits.quotas);
+        BucketRate { burst: 1.0 + FREE_OUTAGES * outage_secs, per_second: limits.share }
     }
 }
 
@@ -57,8 +66,12 @@ fn seconds_of(bytes: usize, quotas: TenantQuotas) -> f64 {
 mod tests {
     use super::*;
 
-    fn ten_a_second() -> TenantQuotas {
-        TenantQuotas { publish_rate: Some(10), ..TenantQuotas::default() }
+    fn ten_a_second(session_count: u64) -> WillLimits {
+        WillLimits {
+            quotas: TenantQuotas { publish_rate: Some(10), ..TenantQuotas::default() },
+            session_count,
+            share: 1.0,
+        }
     }
 
     #[test]
@@ -66,8 +79,8 @@ mod tests {
         let mut meter = WillMeter::default();
         let mut will_count = 0;
         for now in (0..10_000).map(BootTime::from_millis) {
-            if meter.admits(0, ten_a_second(), now) {
-                meter.charge(10, 0, ten_a_second(), now);
+            if meter.admits(ten_a_second(0), now) {
+                meter.charge(10, ten_a_second(1), now);
                 will_count += 1;
             }
         }
@@ -78,8 +91,7 @@ mod tests {
     fn whole_fleet_returns_after_an_outage() {
         let mut meter = WillMeter::default();
         let now = BootTime::default();
-        assert!((0..10_000).all(|count| meter.admits(count, ten_a_second(), now)));
-        (0..10_000).for_each(|_| meter.charge(10, 0, ten_a_second(), now));
-        assert!(meter.admits(0, ten_a_second(), now));
+        (1..=10_000).rev().for_each(|count| meter.charge(10, ten_a_second(count), now));
+        assert!(meter.admits(ten_a_second(0), now));
     }
 }

@@ -11,7 +11,7 @@ use super::session::{ConnectionEnd, RosterSession};
 
 /// How much the subscription events of one batch may repeat of their sessions' names. Nodes make their batches much smaller, but
 /// the log of version 0.4 can have one whose events no node has the memory for.
-const MAX_REPEATED_NAME_BYTES: u64 = 32 << 20;
+const MAX_REPEATED_NAME_BYTES: u64 = 8 << 20;
 /// Beyond that, the events have only this much of a username.
 const SHORTENED_USERNAME_BYTES: usize = 64;
 

@@ -86,7 +86,7 @@ impl RosterSession {
     }
 
     /// Returns the message size of the connection's will, or 0 if it has none.
-    pub(super) fn will_bytes(&self) -> u64 {
+    pub fn will_bytes(&self) -> u64 {
         self.will.as_ref().map_or(0, |will| will.message.len() as u64)
     }
 

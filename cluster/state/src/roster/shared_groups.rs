@@ -7,7 +7,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use rollcall_proto::client_id::ClientId;
-use rollcall_proto::tenant::Tenant;
+use rollcall_proto::tenant::{Tenant, name_in_shared_subscription};
 use rollcall_proto::topic::SHARE_PREFIX;
 use rollcall_schema::ids::{Epoch, LogTime};
 use rollcall_schema::roster::{GroupQueueRecord, RosterSnapshotHeader, SuspendedQueueRecord};
@@ -16,6 +16,7 @@ pub(super) use queues::{GroupQueues, QueueBuilder, no_queue_reason};
 
 use super::session::RosterSession;
 use super::sessions::SessionTable;
+use crate::cost::group_bytes;
 use crate::shared_group::{self, GroupQueue, MemberKind, SharedGroup};
 use crate::sorted_map::SortedMap;
 use crate::tenants::DEFAULT_SHARE_DIVISOR;
@@ -37,6 +38,8 @@ pub struct SharedGroupIndex {
     /// The number of queues by their [`GroupQueueRecord::creator`].
     created_counts: SortedMap<Arc<str>, u64>,
     suspended: SuspendedQueues,
+    cost_bytes: u64,
+    cost_by_tenant: SortedMap<Arc<str>, u64>,
 }
 
 impl SharedGroupIndex {
@@ -74,6 +77,37 @@ impl SharedGroupIndex {
             && !self.suspended.keeps(incarnation, now)
     }
 
+    /// Returns the [cost](crate::cost) of the groups and their queues.
+    pub(super) fn cost_bytes(&self) -> u64 {
+        self.cost_bytes
+    }
+
+    /// Returns the cost of the groups that the clients of a tenant can join.
+    pub fn cost_bytes_of_tenant(&self, tenant: &str) -> u64 {
+        self.cost_by_tenant.get(tenant).copied().unwrap_or(0)
+    }
+
+    /// Returns the most that one client's subscriptions to these filters can add to the cost.
+    pub fn max_growth_bytes<'a>(&self, filters: impl Iterator<Item = &'a str>) -> u64 {
+        let new = filters.filter(|filter| is_shared(filter) && self.get(filter).is_none());
+        new.zip(0..).map(|(filter, number)| group_bytes(filter, number < MAX_QUEUES_PER_CLIENT)).sum()
+    }
+
+    fn update_cost(&mut self, subscription: &str, before: u64) {
+        let after = self.cost_of(subscription);
+        self.cost_bytes = self.cost_bytes + after - before;
+        if let Some(tenant) = name_in_shared_subscription(subscription).filter(|_| after != before) {
+            match self.cost_bytes_of_tenant(tenant) + after - before {
+                0 => self.cost_by_tenant.remove(tenant),
+                bytes => self.cost_by_tenant.insert(tenant.into(), bytes),
+            };
+        }
+    }
+
+    fn cost_of(&self, subscription: &str) -> u64 {
+        self.get(subscription).map_or(0, |group| group_bytes(subscription, group.queue.is_some()))
+    }
+
     /// Adds the memberships of a session from a snapshot.
     pub(super) fn add_session(&mut self, client_id: &ClientId, session: &RosterSession) {
         for (subscription, _) in session.subscriptions.iter().filter(|(filter, _)| is_shared(filter)) {
@@ -83,6 +117,7 @@ impl SharedGroupIndex {
 
     /// Changes a group. It is created if necessary, and removed if it has neither a member nor a queue afterwards.
     fn update(&mut self, subscription: &Arc<str>, change: impl FnOnce(&mut SharedGroup)) {
+        let cost_before = self.cost_of(subscription);
         if self.groups.get(subscription).is_none() {
             self.groups.insert(subscription.clone(), SharedGroup::new(subscription.clone()));
         }
@@ -93,6 +128,7 @@ impl SharedGroupIndex {
         if group.members.is_empty() && after.is_none() {
             self.groups.remove(subscription);
         }
+        self.update_cost(subscription, cost_before);
         self.queue_count = self.queue_count + u64::from(after.is_some()) - u64::from(before.is_some());
         if let Some(creator) = before.as_ref().and_then(|queue| queue.creator.as_ref()) {
             match self.created_count(ClientId::from_validated(creator)) - 1 {
@@ -160,6 +196,8 @@ impl SharedGroupIndex {
         }
         assert_eq!(rebuilt.groups, self.groups, "shared subscriptions");
         assert_eq!(rebuilt.queue_count, self.queue_count, "queues of shared subscriptions");
+        assert_eq!(rebuilt.cost_bytes, self.cost_bytes, "cost of the groups");
+        assert_eq!(rebuilt.cost_by_tenant, self.cost_by_tenant, "cost of the groups by tenant");
         assert_eq!(rebuilt.created_counts, self.created_counts, "queues by creator");
     }
 

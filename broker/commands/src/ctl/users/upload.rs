@@ -10,9 +10,9 @@ use super::UserLine;
 use crate::ctl::client::AdminClient;
 use crate::ctl::error::CtlError;
 
-/// The node's limits for one request, which is one entry of its audit trail. The second has room for the brackets.
-const MAX_BATCH_USERS: usize = 100_000;
-const MAX_BATCH_BYTES: usize = (32 << 20) - 100;
+/// The size of one request, which is one entry of the audit trail. A node with 128 MiB has the memory to parse that.
+const MAX_BATCH_USERS: usize = 5_000;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// The line at which an import has stopped, and why.
 type UploadError = (usize, CtlError);

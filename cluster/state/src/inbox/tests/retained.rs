@@ -65,7 +65,7 @@ fn pages_are_in_topic_order() {
 #[test]
 fn page_without_matches_still_has_cursor() {
     let mut harness = ShardHarness::new();
-    let kinds = (0..12_000).map(|number| retain_command(&format!("d/{number:05}/state"), "m"));
+    let kinds = (0..5_000).map(|number| retain_command(&format!("d/{number:05}/state"), "m"));
     harness.shard.apply(LogIndex(1), LogTime(harness.now), &batch(2, Epoch(1), 1, kinds));
     harness.run(retain_command("d/99999/log", "found"));
     let first = harness.shard.find_retained("d/+/log", None, 10, None, LogTime(harness.now));

@@ -13,8 +13,8 @@ use rollcall_schema::node::StateReport;
 use rollcall_schema::roster::TenantQuota;
 use rollcall_util::clock::boottime;
 
-use super::ReachedLimit;
-use crate::consensus::groups::RaftGroups;
+use super::groups::RaftGroups;
+use crate::admission::ReachedLimit;
 use crate::node::disk_space::DiskSpaceMonitor;
 use crate::replica::RosterReplica;
 
