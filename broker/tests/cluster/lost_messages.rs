@@ -41,8 +41,16 @@ async fn damaged_message_gets_its_receipt_and_dead_letter_and_all_others_arrive(
     let mut backend = RawClient::connect(node.mqtt(), &ClientOptions::v5("backend").persistent()).await;
     backend.subscribe("$receipts/#", QoS::AtLeastOnce).await;
     create_offline_sessions(node, 1).await;
-    publish(node, 1, 0..100).await;
+    publish(node, 1, 0..1).await;
+    let index_of_first = node.api().metric(r#"rollcall_raft_applied_index{group="shard-1"}"#).await;
+    publish(node, 1, 1..100).await;
     wait_for_snapshot(node).await;
+    // Otherwise the node would repair the message from its log.
+    until("the snapshot has the first message", HANG_TIMEOUT, || async {
+        let index = node.api().metric(r#"rollcall_raft_snapshot_index{group="shard-1"}"#).await;
+        if index >= index_of_first { Ok(()) } else { Err(index) }
+    })
+    .await;
     damage_message(node, 0);
 
     let mut worker = RawClient::connect(node.mqtt(), &ClientOptions::v5("worker")).await;
