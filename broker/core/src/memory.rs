@@ -14,6 +14,7 @@ use rollcall_proto::time::BootTime;
 use rollcall_telemetry::process::release_free_memory;
 use rollcall_util::clock::boottime;
 use rollcall_util::throttle::LogThrottle;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::router::Router;
 
@@ -48,6 +49,10 @@ const SPARE_MEMORY_DIVISOR: u64 = 8;
 const SPARE_SHARE_DIVISOR: u64 = 8;
 /// This much of a waiting client's input is always read, so that its pings and its DISCONNECT are noticed.
 const MIN_WAITING_INPUT_BYTES: usize = 8 << 10;
+/// A SUBSCRIBE or an UNSUBSCRIBE with more filters than this waits for its turn.
+const MAX_FILTERS_WITHOUT_TURN: usize = 1_000;
+/// One such request runs for each this much of the limit, but two always may. The longest takes about 20 MiB.
+const MEMORY_BYTES_PER_FILTER_LIST: u64 = 128 << 20;
 
 /// The buffers of one connection.
 #[derive(Clone, Copy)]
@@ -71,11 +76,13 @@ pub struct MemoryGovernor {
     admitted_packets: Mutex<BTreeMap<u64, AdmittedPacket>>,
     /// When the input that was read under pressure will have been paid for by pauses.
     input_paused_until: Mutex<BootTime>,
+    filter_list_turns: Semaphore,
 }
 
 impl MemoryGovernor {
     pub(crate) fn new(budget: Arc<MemoryBudget>) -> Self {
         MemoryGovernor {
+            filter_list_turns: Semaphore::new((budget.max_bytes() / MEMORY_BYTES_PER_FILTER_LIST).max(2) as usize),
             budget,
             buffers: DashMap::new(),
             admitted_packets: Mutex::default(),
@@ -117,7 +124,7 @@ impl MemoryGovernor {
         self.spare_bytes().max(MIN_WAITING_INPUT_BYTES)
     }
 
-    /// Returns whether a packet may take this much memory now. Only a few large ones may, because otherwise all would
+    /// Returns whether the rest of a packet may be read under pressure. Only a few large ones may, because otherwise all would
     /// grow together and none would be completed. The admission lasts until the connection's buffers shrink.
     pub(crate) fn admit_packet(&self, connection: u64, packet_bytes: u64) -> bool {
         if packet_bytes <= MAX_UNADMITTED_PACKET_BYTES {
@@ -140,6 +147,13 @@ impl MemoryGovernor {
             admitted.insert(connection, AdmittedPacket { size_bytes: packet_bytes, counted_until });
         }
         has_room
+    }
+
+    /// Waits until a request with this many filters may be carried out. Requests take turns in the order in which they came.
+    ///
+    /// Memory pressure would come too late for these: many would be accepted at once, and grow only afterwards.
+    pub(crate) async fn wait_to_handle_filters(&self, count: usize) -> Option<SemaphorePermit<'_>> {
+        if count > MAX_FILTERS_WITHOUT_TURN { self.filter_list_turns.acquire().await.ok() } else { None }
     }
 
     /// Returns how long a client must pause after this much was read from it under pressure.

@@ -127,6 +127,25 @@ async fn thousands_of_filters_with_a_token_have_all_events_and_larger_packets_no
 }
 
 #[apply(simulated!)]
+async fn node_with_more_state_than_its_budget_still_admits_those_who_can_make_room() {
+    let mut cluster = PROFILE.start(1).await;
+    let mut writer = connect(&cluster, 0, ClientOptions::v5("writer")).await;
+    for number in 0..120 {
+        assert!(!writer.publish_with(on_long_topic(number, "x")).await.is_error());
+    }
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    node.spec.settings.push(SMALL_MEMORY.to_owned());
+    node.spawn();
+    node.wait_until_ready().await;
+    assert!(node.api().metric("rollcall_state_used_bytes").await > 1.3 * SMALL_BUDGET_BYTES);
+    assert_eq!(connack_reason(&cluster, 0, &ClientOptions::v5("new").persistent()).await, ReasonCode::QuotaExceeded);
+    assert!(put(&cluster, "block-rules/writer", json!({ "client_id": "writer" })).await.is_success());
+    let mut cleaner = connect(&cluster, 0, ClientOptions::v5("cleaner")).await;
+    assert!(!cleaner.publish_with(on_long_topic(0, "")).await.is_error());
+}
+
+#[apply(simulated!)]
 async fn groups_are_charged_until_their_last_member_leaves() {
     let cluster = PROFILE.start_with(1, &[SMALL_MEMORY]).await;
     let api = cluster.nodes[0].api();

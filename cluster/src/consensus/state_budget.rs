@@ -80,9 +80,27 @@ struct Ledger {
     estimate: StateReport,
     estimate_expires_at: BootTime,
     unmeasured_bytes: u64,
+    /// The lowest cost of the roster since this budget has applied.
+    min_roster_bytes: Option<u64>,
     /// The cost of the commands that this node has in flight.
     reserved_bytes: u64,
     reserved_by_tenant: BTreeMap<Box<str>, u64>,
+}
+
+impl Ledger {
+    /// Returns how much state there may be after a growth of this kind.
+    fn max_bytes(&mut self, growth: StateGrowth, roster_bytes: u64) -> u64 {
+        let threshold = |growth: StateGrowth| self.estimate.budget_bytes / 100 * growth.max_percent();
+        // State from a larger budget, or from a version without one, must not take the room of those who can free some.
+        let min_roster_bytes =
+            *self.min_roster_bytes.insert(roster_bytes.min(self.min_roster_bytes.unwrap_or(u64::MAX)));
+        let inherited_bytes = min_roster_bytes + self.estimate.retained_topic_bytes;
+        let excess_bytes = inherited_bytes.saturating_sub(threshold(StateGrowth::Session));
+        match growth {
+            StateGrowth::RetainedTopic | StateGrowth::Session => threshold(growth),
+            StateGrowth::Connection | StateGrowth::RegistryEntry => threshold(growth) + excess_bytes,
+        }
+    }
 }
 
 /// Counts the cost of a command until it is dropped. Keep it until the command is applied.
@@ -144,6 +162,9 @@ impl StateBudget {
             }
         }
         let mut ledger = self.ledger.lock();
+        if estimate.budget_bytes != ledger.estimate.budget_bytes {
+            ledger.min_roster_bytes = None;
+        }
         ledger.estimate = estimate;
         ledger.estimate_expires_at = boottime() + MAX_ESTIMATE_AGE;
         ledger.unmeasured_bytes = 0;
@@ -164,12 +185,12 @@ impl StateBudget {
         self.current_use();
         let mut ledger = self.ledger.lock();
         // The use is read under the lock. A command that has released its reservation by now is applied, and so is in it.
-        let StateUse { used_bytes, budget_bytes } = self.use_by(ledger.estimate);
+        let used_bytes = self.use_by(ledger.estimate).used_bytes;
         let reserved_of = |share: &TenantShare<'_>| ledger.reserved_by_tenant.get(share.tenant).copied().unwrap_or(0);
         if share.as_ref().is_some_and(|share| reserved_of(share) + bytes > share.free_bytes) {
             return Err(ReachedLimit::Tenant(TenantQuota::SessionMemory));
         }
-        if used_bytes + ledger.reserved_bytes + bytes > budget_bytes / 100 * growth.max_percent() {
+        if used_bytes + ledger.reserved_bytes + bytes > ledger.max_bytes(growth, self.replica.cost_bytes()) {
             return Err(ReachedLimit::State);
         }
         ledger.reserved_bytes += bytes;

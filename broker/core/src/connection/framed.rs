@@ -33,7 +33,6 @@ const LARGE_PAYLOAD_BYTES: usize = 64 << 10;
 const LARGE_PAYLOAD_ALLOWANCE_BYTES: usize = 4 << 20;
 /// Reading stops while more than this many bytes of replies (packets other than PUBLISH) are unsent.
 const MAX_UNSENT_REPLY_BYTES: usize = 1 << 20;
-const MIN_LONG_FILTER_LIST_BYTES: usize = 4 << 10;
 /// The maximum number of reads when searching the remaining input for a DISCONNECT.
 const MAX_FINAL_READS: usize = 128;
 /// The kernel's receive buffer for a client that waits while memory is short, and afterwards. Linux doubles both.
@@ -199,18 +198,6 @@ impl FramedTransport {
     pub(super) fn expects_long_request(&self) -> bool {
         const PUBLISH_TYPE: u8 = 3;
         self.input.len() >= MAX_READ_BYTES as usize && self.input[0] >> 4 != PUBLISH_TYPE
-    }
-
-    /// Returns the size of the next packet if it is a long SUBSCRIBE or UNSUBSCRIBE that has arrived whole.
-    #[inline]
-    pub(super) fn long_filter_list_bytes(&self) -> Option<usize> {
-        const SUBSCRIBE_TYPE: u8 = 8;
-        const UNSUBSCRIBE_TYPE: u8 = 10;
-        let may_be_one = self.input.len() >= MIN_LONG_FILTER_LIST_BYTES
-            && matches!(self.input[0] >> 4, SUBSCRIBE_TYPE | UNSUBSCRIBE_TYPE)
-            && self.bytes_to_skip == 0;
-        let bytes = if may_be_one { self.decoder.peek_len(&self.input) } else { None };
-        bytes.filter(|bytes| (MIN_LONG_FILTER_LIST_BYTES..=self.input.len()).contains(bytes))
     }
 
     /// Returns the full size of the packet that is arriving, or 0 if complete ones may precede it.

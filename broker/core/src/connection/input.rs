@@ -124,9 +124,6 @@ impl Connection {
         if !self.framed.has_undecoded() || !self.may_read() {
             return None;
         }
-        if self.framed.long_filter_list_bytes().is_some_and(|bytes| !self.admit_filter_list(bytes)) {
-            return None;
-        }
         // Decoding consumes the bytes that identify another protocol.
         let wrong_protocol = self.framed.detect_wrong_protocol();
         let input = match self.framed.decode() {

@@ -12,8 +12,6 @@ const MIN_REPORTED_BYTES: usize = 4 << 10;
 const MAX_BYTES_WHEN_EXHAUSTED: usize = 96 << 10;
 /// How long a client waits before it asks again whether it may send the rest of a large packet.
 const ADMISSION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// While it is handled, a list of the shortest filters takes this many times its size.
-const FILTER_LIST_EXPANSION: usize = 64;
 /// Limits `session.write_buffer` while the clients' buffers must not grow.
 const REDUCED_WRITE_BUFFER_BYTES: usize = 16 << 10;
 /// Raises `session.write_buffer` while memory is plentiful. It is what Linux would hold for a socket without
@@ -62,22 +60,8 @@ impl Connection {
                 .admit_packet(self.client.connection_number, self.framed.incomplete_packet_bytes() as u64)
             // The will of a client that has left must not wait.
             || self.framed.has_peer_closed();
-        self.pause_unless(is_admitted)
-    }
-
-    /// Returns whether a long list of filters may be decoded, and pauses the client if not. Memory pressure would come too
-    /// late for these, because a few small packets can take all the memory.
-    #[cold]
-    pub(super) fn admit_filter_list(&mut self, packet_bytes: usize) -> bool {
-        // The admission ends when the reported buffers shrink.
-        self.report_buffers();
-        let bytes = (FILTER_LIST_EXPANSION * packet_bytes) as u64;
-        self.pause_unless(self.client.listener.memory.admit_packet(self.client.connection_number, bytes))
-    }
-
-    fn pause_unless(&mut self, is_admitted: bool) -> bool {
         if !is_admitted && !self.publishes.queue.is_rate_limited() {
-            self.client.listener.meters.held_memory.increment(1);
+            listener.meters.held_memory.increment(1);
             self.publishes.queue.pause(ADMISSION_RETRY_INTERVAL);
         }
         is_admitted
@@ -128,8 +112,7 @@ impl Connection {
 
     /// Returns whether reading must wait for the end of a pause. With enough memory it would go on, into the backlog.
     pub(super) fn is_input_paced(&self) -> bool {
-        self.publishes.queue.is_rate_limited()
-            && (self.has_much_input_at(MemoryPressure::High) || self.framed.long_filter_list_bytes().is_some())
+        self.publishes.queue.is_rate_limited() && self.has_much_input_at(MemoryPressure::High)
     }
 
     fn has_much_input_at(&self, min_pressure: MemoryPressure) -> bool {

@@ -208,7 +208,9 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
     let client_id = client.session.client_id().clone();
     let epoch = client.epoch;
     let limits = client.subscription_limits();
+    let memory = client.listener.memory.clone();
     client.requests.push(async move {
+        let _turn = memory.wait_to_handle_filters(requests.iter().map(|pending| pending.allowed.len()).sum()).await;
         let subscriptions = requests.iter().map(PendingSubscribe::roster_subscriptions).collect();
         let subscribing = cluster.sessions().subscribe_each(&client_id, epoch, subscriptions, limits);
         let filters = requests.iter().flat_map(PendingSubscribe::allowed_filters);
@@ -251,11 +253,13 @@ fn allowed_filters(client: &ClientState, filters: &[(ByteString, SubscribeOption
 pub(super) fn handle_unsubscribe(client: &mut ClientState, request: UnsubscribeRequest) {
     let UnsubscribeRequest { packet_id, filters } = request;
     filters.iter().for_each(|filter| remove_ordinary_queue_filter(client, filter));
-    let names: Vec<String> = filters.iter().map(ToString::to_string).collect();
     let cluster = client.listener.cluster.clone();
     let client_id = client.session.client_id().clone();
     let epoch = client.epoch;
+    let memory = client.listener.memory.clone();
     client.requests.push(async move {
+        let _turn = memory.wait_to_handle_filters(filters.len()).await;
+        let names = filters.iter().map(ToString::to_string).collect();
         let result = cluster.sessions().unsubscribe(&client_id, epoch, names).await;
         ConnectionResponse::Unsubscribed(packet_id, filters, result)
     });
