@@ -53,6 +53,8 @@ const MIN_WAITING_INPUT_BYTES: usize = 8 << 10;
 const MAX_FILTERS_WITHOUT_TURN: usize = 1_000;
 /// One such request runs for each this much of the limit, but two always may. The longest takes about 20 MiB.
 const MEMORY_BYTES_PER_FILTER_LIST: u64 = 128 << 20;
+/// No further one may wait while the clients' buffers take this fraction (1/n) of the limit.
+const FILTER_LIST_DIVISOR: u64 = 4;
 
 /// The buffers of one connection.
 #[derive(Clone, Copy)]
@@ -147,6 +149,12 @@ impl MemoryGovernor {
             admitted.insert(connection, AdmittedPacket { size_bytes: packet_bytes, counted_until });
         }
         has_room
+    }
+
+    /// Returns whether a request with this many filters may wait for its turn, for which it needs memory too.
+    pub(crate) fn has_room_for_filters(&self, count: usize) -> bool {
+        count <= MAX_FILTERS_WITHOUT_TURN
+            || self.budget.client_buffer_bytes() < self.budget.max_bytes() / FILTER_LIST_DIVISOR
     }
 
     /// Waits until a request with this many filters may be carried out. Requests take turns in the order in which they came.

@@ -5318,7 +5318,7 @@ export interface components {
          * @description The kind of problem that a cluster warning reports, from the most severe to the least.
          * @enum {string}
          */
-        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "shard_without_room" | "memory_low" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_lagging" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "forgotten_sessions" | "prefix_off" | "disallowed_topic" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "delayed_near_limit" | "files_near_limit" | "disk_filling" | "disk_too_small" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "settings_differ" | "drift" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "name_spelling" | "too_few_shards";
+        About: "no_majority" | "second_cluster" | "shard_without_majority" | "node_rejected" | "node_silent" | "node_stopped" | "no_leader" | "disk_failed" | "disk_stalled" | "link_stalled" | "authentication_unavailable" | "disk_slow" | "node_not_ready" | "data_damaged" | "disk_low" | "shard_without_room" | "memory_low" | "state_filling" | "certificate_expired" | "handshakes_failing" | "sink_failing" | "sink_filling" | "sink_lagging" | "dead_letters" | "access_file" | "group_offline" | "client_dropping" | "client_lagging" | "client_id_shared" | "messages_dropped" | "connections_refused" | "keep_alive_timeouts" | "shared_group_backlog" | "shared_dead_letters" | "forgotten_sessions" | "prefix_off" | "disallowed_topic" | "link_unreliable" | "replica_behind" | "connections_near_limit" | "delayed_near_limit" | "files_near_limit" | "disk_filling" | "disk_too_small" | "certificate_invalid" | "certificate_expiring" | "clock_wrong" | "data_repaired" | "presence_behind" | "presence_cut" | "presence_retention" | "settings_differ" | "drift" | "zone_at_risk" | "peers_missing" | "open_listener" | "client_id_unbound" | "name_spelling" | "too_few_shards";
         /**
          * @description The authorization decision if no policy matches.
          * @enum {string}
@@ -7221,6 +7221,7 @@ export interface components {
              * @description The messages that are waiting for the client: those in `queue`, and those in the memory of its connection.
              */
             queued: number;
+            /** @description The first 2 MiB of them. `GET /api/v1/subscriptions` lists all. */
             subscriptions: components["schemas"]["SubscriptionView"][];
             /** @description The last topics that it has published on, newest first. Empty for viewers. */
             last_topics: components["schemas"]["PublishedTopic"][];

@@ -138,7 +138,12 @@ async fn node_with_more_state_than_its_budget_still_admits_those_who_can_make_ro
     node.spec.settings.push(SMALL_MEMORY.to_owned());
     node.spawn();
     node.wait_until_ready().await;
-    assert!(node.api().metric("rollcall_state_used_bytes").await > 1.3 * SMALL_BUDGET_BYTES);
+    let api = node.api();
+    until("the retained topics are counted", HANG_TIMEOUT, || async {
+        let bytes = api.metric("rollcall_state_used_bytes").await;
+        if bytes > 1.25 * SMALL_BUDGET_BYTES { Ok(()) } else { Err(bytes) }
+    })
+    .await;
     assert_eq!(connack_reason(&cluster, 0, &ClientOptions::v5("new").persistent()).await, ReasonCode::QuotaExceeded);
     assert!(put(&cluster, "block-rules/writer", json!({ "client_id": "writer" })).await.is_success());
     let mut cleaner = connect(&cluster, 0, ClientOptions::v5("cleaner")).await;

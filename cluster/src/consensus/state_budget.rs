@@ -22,6 +22,8 @@ use crate::replica::RosterReplica;
 const MAX_WORKING_MEMORY_BYTES: u64 = 512 << 20;
 /// The state may take this fraction (1/N) of a disk, which holds two snapshots of it and a log of the same size.
 const DISK_DIVISOR: u64 = 3;
+/// The smallest budget. The program itself needs more memory than that.
+const MIN_BUDGET_BYTES: u64 = 4 << 20;
 /// The shards and the reports of other nodes are read again after this time, or once this much has been charged.
 const MAX_ESTIMATE_AGE: Duration = Duration::from_millis(100);
 const MAX_UNMEASURED_BYTES: u64 = 256 << 10;
@@ -237,7 +239,7 @@ impl StateReservation<'_> {
 /// Returns the budget of one node. A third of the memory beyond the working memory stays free.
 fn budget_bytes(max_memory_bytes: u64, disk_bytes: u64) -> u64 {
     let working_bytes = MAX_WORKING_MEMORY_BYTES.min(max_memory_bytes / 2);
-    ((max_memory_bytes - working_bytes) / 3 * 2).min(disk_bytes / DISK_DIVISOR)
+    ((max_memory_bytes - working_bytes) / 3 * 2).min(disk_bytes / DISK_DIVISOR).max(MIN_BUDGET_BYTES)
 }
 
 #[cfg(test)]
@@ -248,6 +250,6 @@ mod tests {
     fn budget_follows_the_memory_unless_the_disk_is_small() {
         let mib = |memory_mib: u64, disk_mib: u64| budget_bytes(memory_mib << 20, disk_mib << 20) >> 20;
         assert_eq!([128, 512, 1_024, 8_192].map(|memory_mib| mib(memory_mib, 100_000)), [42, 170, 341, 5_120]);
-        assert_eq!(mib(8_192, 300), 100);
+        assert_eq!([300, 1].map(|disk_mib| mib(8_192, disk_mib)), [100, 4]);
     }
 }

@@ -197,6 +197,10 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
     {
         client.session.acknowledge_subscribe(request.packet_id, &vec![ReasonCode::NotAuthorized; allowed.len()]);
     }
+    let filter_count = requests.iter().map(|pending| pending.allowed.len()).sum();
+    if !admit_filters_or_close(client, filter_count) {
+        return;
+    }
     requests.retain(|pending| charge_events_or_refuse(client, pending));
     if requests.is_empty() {
         return;
@@ -210,7 +214,7 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
     let limits = client.subscription_limits();
     let memory = client.listener.memory.clone();
     client.requests.push(async move {
-        let _turn = memory.wait_to_handle_filters(requests.iter().map(|pending| pending.allowed.len()).sum()).await;
+        let _turn = memory.wait_to_handle_filters(filter_count).await;
         let subscriptions = requests.iter().map(PendingSubscribe::roster_subscriptions).collect();
         let subscribing = cluster.sessions().subscribe_each(&client_id, epoch, subscriptions, limits);
         let filters = requests.iter().flat_map(PendingSubscribe::allowed_filters);
@@ -230,6 +234,17 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
             committed.map(|((pending, result), retained_scans)| CommittedSubscribe { pending, result, retained_scans });
         ConnectionResponse::Subscribed(committed.collect())
     });
+}
+
+/// Returns whether the node has the memory for a request. If not, the connection ends: clients try again after that, but
+/// hardly ever after a SUBACK with an error.
+fn admit_filters_or_close(client: &mut ClientState, count: usize) -> bool {
+    let has_room = client.listener.memory.has_room_for_filters(count);
+    if !has_room {
+        client.listener.meters.memory_disconnects.increment(1);
+        client.session.disconnect_over_limit("its filters do not fit into node.max_memory at the moment");
+    }
+    has_room
 }
 
 /// Charges the events of a SUBSCRIBE to the client's tenant, if it has one. Returns `false` if it was refused instead.
@@ -252,6 +267,9 @@ fn allowed_filters(client: &ClientState, filters: &[(ByteString, SubscribeOption
 
 pub(super) fn handle_unsubscribe(client: &mut ClientState, request: UnsubscribeRequest) {
     let UnsubscribeRequest { packet_id, filters } = request;
+    if !admit_filters_or_close(client, filters.len()) {
+        return;
+    }
     filters.iter().for_each(|filter| remove_ordinary_queue_filter(client, filter));
     let cluster = client.listener.cluster.clone();
     let client_id = client.session.client_id().clone();
