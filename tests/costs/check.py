@@ -41,7 +41,6 @@ KNOWN_CASES = [
     "SUBSCRIBE: filter length + repeated",
     "retained PUBLISH: repeated + topic length",
     "SUBSCRIBE to many groups: filter count",
-    "SUBSCRIBE to one filter: clients + filter count",
     "UNSUBSCRIBE: filter count + one character",
     "PUBLISH with alias: clients + topic length",
     "POST /api/v1/publish: body unknown items",
