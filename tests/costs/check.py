@@ -11,11 +11,13 @@ import json
 import random
 import re
 import sys
+import threading
 import time
 
 import mqtt
 import packets
 import routes
+from bystander import Bystander
 from nodes import MAX_MEMORY_BYTES, MAX_STORED_EVENTS, MIB, running_cluster, wait_until
 
 # What any input may take beyond its charge: the caches and the queues, which have limits of their own.
@@ -41,6 +43,7 @@ KNOWN_CASES = [
     "SUBSCRIBE: filter length + repeated",
     "retained PUBLISH: repeated + topic length",
     "SUBSCRIBE to many groups: filter count",
+    "SUBSCRIBE to one filter: clients + filter count",
     "UNSUBSCRIBE: filter count + one character",
     "PUBLISH with alias: clients + topic length",
     "POST /api/v1/publish: body unknown items",
@@ -116,31 +119,45 @@ class Observer:
         return ", ".join(f"{cost:.1f} {unit}" for unit, cost, _ in costs), faults
 
 
-async def send_and_read(case, node, pages):
-    await case.send(node)
-    if isinstance(case, packets.PacketCase):
-        for target in pages:
-            await node.request("GET", target)
+class Sender:
+    """Runs the cases in a thread of its own. Making a large input takes seconds, which must not delay the measurements."""
+
+    def __init__(self, pages):
+        self.pages = pages
+        self.loop = asyncio.new_event_loop()
+        threading.Thread(target=self.loop.run_forever, daemon=True).start()
+
+    async def run(self, step):
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(step, self.loop))
+
+    async def send(self, case, node):
+        await self.run(case.send(node))
+        if isinstance(case, packets.PacketCase):
+            for target in self.pages:
+                await self.run(node.request("GET", target))
+
+    async def undo(self, case, node):
+        await self.run(case.undo(node))
 
 
-async def measure(case, nodes, pages):
+async def measure(case, nodes, sender):
     observers = [Observer(node) for node in nodes]
     await asyncio.gather(*(observer.start() for observer in observers))
     started_at = time.monotonic()
     with contextlib.suppress(OSError):
-        await send_and_read(case, nodes[0], pages)
+        await sender.send(case, nodes[0])
     results = await asyncio.gather(*(observer.finish(case) for observer in observers))
     faults = [fault for _, faults in results for fault in faults]
     if not faults:
-        await case.undo(nodes[0])
+        await sender.undo(case, nodes[0])
     seconds = time.monotonic() - started_at
     print(f"{'FAILED' if faults else 'ok'} {case.name} ({seconds:.1f} s): {'; '.join(faults) or results[0][0]}")
     return not faults
 
 
-async def all_cases_and_pages(node):
+async def all_cases_and_sender(node):
     document = json.loads((await node.request("GET", "/api/v1/openapi.json"))[1])
-    return packets.all_cases() + routes.all_cases(document), routes.longest_pages(document)
+    return packets.all_cases() + routes.all_cases(document), Sender(routes.longest_pages(document))
 
 
 def shuffle(cases, seed):
@@ -175,51 +192,16 @@ async def check_costs(arguments):
         # After a failure, the next case gets a new cluster.
         async with running_cluster(arguments.program, **options) as nodes:
             if remaining is None:
-                cases, pages = await all_cases_and_pages(nodes[0])
+                cases, sender = await all_cases_and_sender(nodes[0])
                 remaining = select(cases, arguments)
                 assert remaining, "no case matches"
                 print(f"{len(remaining)} of {len(cases)} cases")
             await packets.retain_ordinary_topics(nodes[0])
             while remaining:
-                if not await measure(remaining.pop(0), nodes, pages):
+                if not await measure(remaining.pop(0), nodes, sender):
                     failure_count += 1
                     break
     return failure_count == 0
-
-
-class Bystander:
-    """Ordinary clients that connect, subscribe and publish beside the generated inputs, and time each step."""
-
-    def __init__(self, nodes):
-        self.nodes = nodes
-        self.longest_seconds = 0
-        self.round_count = 0
-
-    async def timed(self, step):
-        started_at = time.monotonic()
-        result = await asyncio.wait_for(step, 60)
-        self.longest_seconds = max(self.longest_seconds, time.monotonic() - started_at)
-        return result
-
-    async def connect(self, node, client_id, **options):
-        client = await mqtt.Client.open(node.mqtt_port, mqtt.connect(client_id, **options))
-        assert (await self.timed(client.expect(mqtt.CONNACK)))[1] == 0, "the bystander was refused"
-        return client
-
-    async def run(self):
-        sender = await self.connect(self.nodes[0], b"bystander-sender")
-        for node in itertools.cycle(self.nodes):
-            with contextlib.closing(await self.connect(node, b"bystander", is_persistent=True)) as receiver:
-                await receiver.send(mqtt.subscribe([b"bystander"], 1))
-                assert (await self.timed(receiver.expect(mqtt.SUBACK)))[-1] == 1, "its subscription was refused"
-                for _ in range(10):
-                    await sender.send(mqtt.publish(b"bystander", b"x", 1))
-                    await self.timed(sender.expect(mqtt.PUBACK))
-                    message = await self.timed(receiver.expect(mqtt.PUBLISH))
-                    await receiver.send(mqtt.packet(mqtt.PUBACK, message[2 + len(b"bystander") :][:2]))
-                    await asyncio.sleep(0.1)
-                await receiver.send(mqtt.packet(mqtt.DISCONNECT))
-            self.round_count += 1
 
 
 async def read_terms(node):
@@ -228,29 +210,29 @@ async def read_terms(node):
 
 async def check_endurance(arguments):
     async with running_cluster(arguments.program, cgroups=arguments.cgroups) as nodes:
-        cases, pages = await all_cases_and_pages(nodes[0])
+        cases, sender = await all_cases_and_sender(nodes[0])
         await packets.retain_ordinary_topics(nodes[0])
         await wait_until("the terms are known", lambda: read_terms(nodes[0]))
         terms = await read_terms(nodes[0])
-        bystander = Bystander(nodes)
-        serving = asyncio.create_task(bystander.run())
+        bystander = Bystander([node.mqtt_port for node in nodes])
+        serving = bystander.start()
         end = time.monotonic() + arguments.endure
         longest_seconds = case_count = 0
         for case, node in zip(itertools.cycle(select(cases, arguments)), itertools.cycle(nodes)):
             if time.monotonic() > end:
                 break
-            await send_and_read(case, node, pages)
-            await case.undo(node)
+            await sender.send(case, node)
+            await sender.undo(case, node)
             case_count += 1
             resident = max(node.resident_bytes() for node in nodes if node.is_running()) // MIB
-            print(f"{case.name}: the bystander waited {bystander.longest_seconds:.2f} s, {resident} MiB resident")
-            longest_seconds = max(longest_seconds, bystander.longest_seconds)
-            bystander.longest_seconds = 0
+            seconds = bystander.take_longest_seconds()
+            print(f"{case.name}: the bystander waited {seconds:.2f} s, {resident} MiB resident")
+            longest_seconds = max(longest_seconds, seconds)
             assert all(node.is_running() for node in nodes), "a node has exited or was killed"
-            assert not serving.done(), serving.exception()
-        serving.cancel()
+            assert serving.is_alive(), "the bystander has failed"
+        serving.kill()
         has_same_leaders = terms == await read_terms(nodes[0])
-        print(f"{case_count} cases, {bystander.round_count} rounds of the bystander")
+        print(f"{case_count} cases, {bystander.round_count.value} rounds of the bystander")
         print(f"longest delay: {longest_seconds:.2f} s, same leaders: {has_same_leaders}")
         return has_same_leaders and longest_seconds < MAX_BYSTANDER_DELAY_SECONDS
 
