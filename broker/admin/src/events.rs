@@ -14,8 +14,8 @@ use bytes::{BufMut, BytesMut};
 use chrono::{DateTime, SecondsFormat};
 use rollcall_api::enums::{DisconnectReasonName, EventName};
 use rollcall_api::events::{LifecycleEventList, event_names};
-use rollcall_cluster::Cluster;
 use rollcall_cluster::feed::{EventFeed, RecordedEvent};
+use rollcall_cluster::{Cluster, ReadLimit};
 use rollcall_config::EventNodeFormat;
 use rollcall_core::events;
 use rollcall_proto::client_id::ClientId;
@@ -233,7 +233,8 @@ impl EventSearch {
         if let Some(client_id) = &self.filter.clientid {
             let Ok(client_id) = ClientId::parse(client_id) else { return Ok((Vec::new(), None)) };
             let range = self.after + 1..end;
-            let (mut found, next) = feed.read_for_client(client_id, range, self.newest_first, self.limit)?;
+            let limit = ReadLimit { messages: self.limit, bytes: MAX_PAGE_BYTES };
+            let (mut found, next) = feed.read_for_client(client_id, range, self.newest_first, limit)?;
             found.retain(|record| self.filter.matches(&record.event));
             return Ok((found, next));
         }

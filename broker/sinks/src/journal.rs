@@ -40,7 +40,7 @@ pub const DELETIONS_SECTION: &str = "sink-deletions";
 
 /// The limit on the total size of one sink's dead letters, because every node keeps them in memory.
 const MAX_DEAD_LETTER_BYTES: u64 = 32 << 20;
-/// That size is also at most this fraction (1/N) of the state budget.
+/// One sink's dead letters may take at most this fraction (1/N) of the state budget.
 const STATE_BUDGET_DIVISOR: u64 = 8;
 /// How often the dead letters are counted again while one finds no room.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(1);

@@ -13,8 +13,8 @@ use tracing_subscriber::layer::{Context, Layer};
 
 use crate::log_output::DROPPED_LINES;
 
-/// The rate of each statement.
-const RATE: BucketRate = BucketRate::one_per(Duration::from_secs(6), 10);
+/// How often one log statement may write a line about a client.
+const RATE_PER_STATEMENT: BucketRate = BucketRate::one_per(Duration::from_secs(6), 10);
 /// A line with one of these fields is about a client, one of its connections, or one of its messages in a sink.
 const CLIENT_FIELDS: [&str; 5] = ["client_id", "peername", "device", "topic", "outcome"];
 
@@ -32,7 +32,9 @@ fn is_limited(line: &Metadata<'_>) -> bool {
 impl<S: Subscriber> Layer<S> for ClientLineLimiter {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         let line = event.metadata();
-        if !is_limited(line) || self.0.lock().entry(line.callsite()).or_default().try_take(1.0, RATE, boottime()) {
+        if !is_limited(line)
+            || self.0.lock().entry(line.callsite()).or_default().try_take(1.0, RATE_PER_STATEMENT, boottime())
+        {
             return true;
         }
         DROPPED_LINES.fetch_add(1, Ordering::Relaxed);

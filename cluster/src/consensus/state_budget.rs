@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use rollcall_proto::time::BootTime;
 use rollcall_schema::ids::NodeId;
 use rollcall_schema::node::StateReport;
@@ -136,20 +136,22 @@ impl StateBudget {
         self.reports.lock().insert(node, report);
     }
 
-    /// Returns the use, which may be a moment old. The caller must not hold a lock on replicated state.
+    /// Returns the size of the state and its budget, which may be a moment old. The caller must not hold a lock on
+    /// replicated state.
     pub fn current_use(&self) -> StateUse {
-        if boottime() >= self.ledger.lock().estimate_expires_at {
-            return self.measure();
-        }
-        self.use_by(self.ledger.lock().estimate)
-    }
-
-    fn use_by(&self, estimate: StateReport) -> StateUse {
+        let estimate = self.current_ledger().estimate;
         let used_bytes = self.replica.cost_bytes() + estimate.retained_topic_bytes;
         StateUse { used_bytes, budget_bytes: estimate.budget_bytes }
     }
 
-    fn measure(&self) -> StateUse {
+    /// Locks the ledger, and renews its estimate if that has expired.
+    fn current_ledger(&self) -> MutexGuard<'_, Ledger> {
+        let ledger = self.ledger.lock();
+        if boottime() < ledger.estimate_expires_at {
+            return ledger;
+        }
+        // The measurement waits for locks on replicated state, and reservations must not wait with it.
+        drop(ledger);
         let mut estimate = self.local_report();
         {
             let roster = self.replica.roster();
@@ -170,7 +172,7 @@ impl StateBudget {
         ledger.estimate = estimate;
         ledger.estimate_expires_at = boottime() + MAX_ESTIMATE_AGE;
         ledger.unmeasured_bytes = 0;
-        self.use_by(estimate)
+        ledger
     }
 
     /// Reserves room for what a command adds. The caller must not hold a lock on replicated state.
@@ -184,15 +186,15 @@ impl StateBudget {
         if bytes == 0 {
             return Ok(reservation);
         }
-        self.current_use();
-        let mut ledger = self.ledger.lock();
+        let mut ledger = self.current_ledger();
         // The use is read under the lock. A command that has released its reservation by now is applied, and so is in it.
-        let used_bytes = self.use_by(ledger.estimate).used_bytes;
+        let roster_bytes = self.replica.cost_bytes();
+        let used_bytes = roster_bytes + ledger.estimate.retained_topic_bytes;
         let reserved_of = |share: &TenantShare<'_>| ledger.reserved_by_tenant.get(share.tenant).copied().unwrap_or(0);
         if share.as_ref().is_some_and(|share| reserved_of(share) + bytes > share.free_bytes) {
             return Err(ReachedLimit::Tenant(TenantQuota::SessionMemory));
         }
-        if used_bytes + ledger.reserved_bytes + bytes > ledger.max_bytes(growth, self.replica.cost_bytes()) {
+        if used_bytes + ledger.reserved_bytes + bytes > ledger.max_bytes(growth, roster_bytes) {
             return Err(ReachedLimit::State);
         }
         ledger.reserved_bytes += bytes;

@@ -24,6 +24,7 @@ use tokio::sync::{Notify, watch};
 use client_index::ClientEventIndex;
 use rollcall_schema::ids::{Epoch, Seq};
 
+use crate::ReadLimit;
 use crate::node::blocking::run_blocking;
 use crate::node::disk_space::DiskSpaceMonitor;
 
@@ -55,7 +56,6 @@ impl RecordedEvent {
 const EVENTS_PER_READ: usize = 10_000;
 /// A read or a write ends once its events have this size.
 const MAX_BYTES_PER_READ: usize = 1 << 20;
-const MAX_BYTES_PER_CLIENT_READ: usize = 2 << 20;
 /// The cache holds fewer events if they are larger than this on average.
 const MAX_AVERAGE_CACHED_BYTES: usize = 2 << 10;
 /// The disk holds fewer events if they are larger than this on average.
@@ -183,7 +183,7 @@ impl EventFeed {
             .collect()
     }
 
-    /// Returns up to `limit` events of one client whose sequence numbers are in `range`. If there may be more, it also
+    /// Returns the events of one client, up to `limit`, whose sequence numbers are in `range`. If there may be more, it also
     /// returns the last number that was examined.
     ///
     /// The first call reads all stored events, to build the index.
@@ -195,7 +195,7 @@ impl EventFeed {
         client_id: &ClientId,
         range: Range<u64>,
         newest_first: bool,
-        limit: usize,
+        limit: ReadLimit,
     ) -> io::Result<(Vec<Arc<RecordedEvent>>, Option<u64>)> {
         let mut candidates = {
             let mut client_index = self.client_index.lock();
@@ -205,15 +205,15 @@ impl EventFeed {
         if newest_first {
             candidates.reverse();
         }
-        candidates.truncate(limit);
-        let last = candidates.last().copied().filter(|_| candidates.len() == limit);
+        candidates.truncate(limit.messages);
+        let last = candidates.last().copied().filter(|_| candidates.len() == limit.messages);
         let mut found = Vec::with_capacity(candidates.len());
         let mut bytes = 0;
         for seq in candidates {
             let record = self.read(Seq(seq - 1), 1)?.pop();
             bytes += record.as_ref().map_or(0, |record| record.size_bytes);
             found.extend(record.filter(|record| record.event.seq == seq && record.event.client_id == client_id));
-            if bytes >= MAX_BYTES_PER_CLIENT_READ {
+            if bytes >= limit.bytes {
                 return Ok((found, Some(seq)));
             }
         }

@@ -113,14 +113,7 @@ impl TenantStorage {
         priority: StoragePriority,
         shards: impl IntoIterator<Item = GroupId>,
     ) -> Result<(), NotAdmitted> {
-        let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Ok(()) };
-        let Some((account, cost, allowance)) = self.queue_cost(tenant, message, count_copies(tenant), priority) else {
-            return Ok(());
-        };
-        let mut account = account.lock();
-        check_queue_room(&mut account, message, cost, allowance)?;
-        account.charge(cost, shards);
-        Ok(())
+        self.with_queue_room(message, count_copies, priority, |account, cost| account.charge(cost, shards))
     }
 
     /// Like [`Self::reserve_queued`], but counts nothing. `count_copies` is called only if the tenant has that quota.
@@ -129,16 +122,9 @@ impl TenantStorage {
         message: &Message,
         count_copies: impl FnOnce() -> u64,
     ) -> Result<(), NotAdmitted> {
-        let tenant = self.replica.tenant_of(&message.topic);
-        let Some(tenant) = tenant.filter(|tenant| self.account_of(tenant).1.max_queued_bytes.is_some()) else {
-            return Ok(());
-        };
         // A tenant must be able to make room by clearing a retained message.
         let priority = if message.payload.is_empty() { StoragePriority::Accepted } else { StoragePriority::Refusable };
-        let cost = self.queue_cost(tenant, message, count_copies(), priority);
-        cost.map_or(Ok(()), |(account, cost, allowance)| {
-            check_queue_room(&mut account.lock(), message, cost, allowance)
-        })
+        self.with_queue_room(message, |_| count_copies(), priority, |_, _| {})
     }
 
     /// Counts the copy of a retained message in the inbox of `client_id` towards the queues of its tenant.
@@ -170,21 +156,31 @@ impl TenantStorage {
         }
     }
 
-    /// Returns `None` if the copies count towards no quota.
-    fn queue_cost(
+    /// Checks that the copies of a message fit into the queues of its tenant. If they count towards a quota, `charge` is
+    /// called under the same lock.
+    fn with_queue_room(
         &self,
-        tenant: &str,
         message: &Message,
-        copies: u64,
+        count_copies: impl FnOnce(&str) -> u64,
         priority: StoragePriority,
-    ) -> Option<(Arc<Mutex<StorageAccount>>, StoredByTenant, Allowance)> {
-        if copies == 0 {
-            return None;
-        }
+        charge: impl FnOnce(&mut StorageAccount, StoredByTenant),
+    ) -> Result<(), NotAdmitted> {
+        let Some(tenant) = self.replica.tenant_of(&message.topic) else { return Ok(()) };
         let (account, quotas) = self.account_of(tenant);
-        let allowance = self.allowance(quotas.max_queued_bytes?, priority);
-        let cost = StoredByTenant { queued_bytes: copies * stored_bytes(message), ..StoredByTenant::default() };
-        Some((account, cost, allowance))
+        let Some(quota) = quotas.max_queued_bytes else { return Ok(()) };
+        let queued_bytes = count_copies(tenant) * stored_bytes(message);
+        if queued_bytes == 0 {
+            return Ok(());
+        }
+        let cost = StoredByTenant { queued_bytes, ..StoredByTenant::default() };
+        let allowance = self.allowance(quota, priority);
+        let mut account = account.lock();
+        match account.has_room(|stored| stored.queued_bytes, cost, allowance, boottime()) {
+            Some(true) => charge(&mut account, cost),
+            Some(false) => return Err(ReachedLimit::Tenant(TenantQuota::QueuedBytes).into()),
+            None => return Err(WaitCause::UnknownTenantStorage(message.topic.clone()).into()),
+        }
+        Ok(())
     }
 
     /// Counts a message towards the state budget and the retained quotas of its tenant. Submit it to its shard right afterwards.
@@ -376,17 +372,4 @@ pub(crate) async fn serve_tenant_storage(
         return Err(replica_unavailable());
     }
     Ok(TenantStorageReply { tenants: replica.shard().stored_by_tenants(request.tenant.as_deref()) })
-}
-
-fn check_queue_room(
-    account: &mut StorageAccount,
-    message: &Message,
-    cost: StoredByTenant,
-    allowance: Allowance,
-) -> Result<(), NotAdmitted> {
-    match account.has_room(|stored| stored.queued_bytes, cost, allowance, boottime()) {
-        Some(true) => Ok(()),
-        Some(false) => Err(ReachedLimit::Tenant(TenantQuota::QueuedBytes).into()),
-        None => Err(WaitCause::UnknownTenantStorage(message.topic.clone()).into()),
-    }
 }

@@ -20,7 +20,7 @@ const RETAINED_TOPIC_BYTES: u64 = 160;
 const REGISTRY_ENTRY_BYTES: u64 = 128;
 /// An event without the text that its client has chosen.
 const EVENT_BYTES: u64 = 256;
-/// What the change of a subscription takes while it is applied, besides its event.
+/// The memory that a node needs for a moment to add or remove one subscription, without the event.
 const ROUTE_CHANGE_BYTES: u64 = 768;
 
 /// Returns the size of the names that a session keeps, and that each of its events repeats.

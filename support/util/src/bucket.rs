@@ -5,7 +5,7 @@ use std::time::Duration;
 use rollcall_proto::time::BootTime;
 
 /// Amounts that differ by less than this count as equal, so that rounding cannot withhold a token that is due.
-const TOLERANCE: f64 = 1e-9;
+const ROUNDING_TOLERANCE: f64 = 1e-9;
 
 /// The capacity and the refill rate of a [`TokenBucket`].
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +41,7 @@ impl TokenBucket {
     }
 
     pub fn has(&self, amount: f64, rate: BucketRate, now: BootTime) -> bool {
-        self.spent(rate, now) + amount <= rate.burst + TOLERANCE
+        self.spent(rate, now) + amount <= rate.burst + ROUNDING_TOLERANCE
     }
 
     /// Takes tokens if that leaves no debt, and returns whether it did.
@@ -59,7 +59,7 @@ impl TokenBucket {
         // Another thread may have read the clock later, and got here first.
         self.updated_at = self.updated_at.max(now);
         let debt = self.spent - rate.burst;
-        if debt <= TOLERANCE {
+        if debt <= ROUNDING_TOLERANCE {
             return Duration::ZERO;
         }
         Duration::try_from_secs_f64(debt / rate.per_second).unwrap_or(Duration::MAX)
@@ -80,12 +80,13 @@ impl TokenBucket {
 mod tests {
     use super::*;
 
-    const RATE: BucketRate = BucketRate { burst: 3.0, per_second: 10.0 };
+    const TEST_RATE: BucketRate = BucketRate { burst: 3.0, per_second: 10.0 };
 
     #[test]
     fn bucket_gives_its_burst_and_then_its_rate() {
         let mut bucket = TokenBucket::default();
-        let taken = (0..=1_000).filter(|millis| bucket.try_take(1.0, RATE, BootTime::from_millis(*millis))).count();
+        let taken =
+            (0..=1_000).filter(|millis| bucket.try_take(1.0, TEST_RATE, BootTime::from_millis(*millis))).count();
         assert_eq!(taken, 3 + 10);
     }
 
@@ -93,8 +94,8 @@ mod tests {
     fn debt_is_repaid_at_the_rate_and_a_refund_cannot_overfill() {
         let mut bucket = TokenBucket::default();
         let now = BootTime::from_millis(0);
-        assert_eq!(bucket.take(8.0, RATE, now), Duration::from_millis(500));
+        assert_eq!(bucket.take(8.0, TEST_RATE, now), Duration::from_millis(500));
         bucket.refund(100.0, 0.0);
-        assert!(bucket.has(3.0, RATE, now) && !bucket.has(4.0, RATE, now));
+        assert!(bucket.has(3.0, TEST_RATE, now) && !bucket.has(4.0, TEST_RATE, now));
     }
 }

@@ -30,12 +30,12 @@ async fn default_shares_of_the_state_budget_leave_room_for_other_tenants() {
 
 #[apply(simulated!)]
 async fn single_message_waits_for_one_turn_of_the_other_publishers() {
-    const LOGGERS: usize = 40;
+    const LOGGER_COUNT: usize = 40;
     let cluster = start(1, &[]).await;
     save(&cluster, "tenants/acme", json!({ "publish_rate": 10 })).await;
     let mut backend = subscriber(&cluster, 0, &options("acme", "backend"), "#").await;
     let mut loggers = Vec::new();
-    for number in 0..LOGGERS {
+    for number in 0..LOGGER_COUNT {
         let mut logger = connect(&cluster, 0, &options("acme", &format!("logger-{number}"))).await;
         for _ in 0..10 {
             logger.publish_without_waiting("reading", b"x").await;
@@ -49,7 +49,7 @@ async fn single_message_waits_for_one_turn_of_the_other_publishers() {
         while next_topic(&mut backend).await != "alarm" {
             ahead += 1;
         }
-        assert!(ahead <= 2 * LOGGERS, "{ahead} readings have passed");
+        assert!(ahead <= 2 * LOGGER_COUNT, "{ahead} readings have passed");
     }
 }
 
@@ -68,12 +68,12 @@ async fn wills_beyond_the_rate_keep_further_wills_out() {
 
 #[apply(simulated!)]
 async fn fleet_returns_with_its_wills_after_its_node_has_failed() {
-    const DEVICES: usize = 50;
+    const DEVICE_COUNT: usize = 50;
     let mut cluster = start(1, &[]).await;
     save(&cluster, "tenants/acme", json!({ "publish_rate": 1 })).await;
     for _ in 0..2 {
         let mut devices = Vec::new();
-        for number in 0..DEVICES {
+        for number in 0..DEVICE_COUNT {
             devices.push(connect(&cluster, 0, &options("acme", &format!("{number}")).will("gone", b"x")).await);
         }
         cluster.nodes[0].kill();
@@ -101,15 +101,15 @@ async fn sessions_cannot_outgrow_their_share_by_returning() {
 
 #[apply(simulated!)]
 async fn due_message_overtakes_the_backlog_of_another_tenant_which_keeps_its_order() {
-    const BACKLOG: usize = 3_000;
+    const BACKLOG_MESSAGES: usize = 3_000;
     let cluster = start(1, &["listeners.tcp.delayed_publishing=true", "delayed.max_publish_rate=1000"]).await;
     let mut backend = subscriber(&cluster, 0, &user_options("root"), "$tenant/+/due").await;
     let due = |number: usize| new_publish("$delayed/10/due", number.to_string(), QoS::AtLeastOnce);
-    connect(&cluster, 0, &options("acme", "planner")).await.publish_all((0..BACKLOG).map(due)).await;
+    connect(&cluster, 0, &options("acme", "planner")).await.publish_all((0..BACKLOG_MESSAGES).map(due)).await;
     connect(&cluster, 0, &options("globex", "planner")).await.publish_all([due(0)]).await;
     let mut acme_count = 0;
-    let mut ahead_of_globex = BACKLOG;
-    while acme_count < BACKLOG {
+    let mut ahead_of_globex = BACKLOG_MESSAGES;
+    while acme_count < BACKLOG_MESSAGES {
         let message = backend.next_message(HANG_TIMEOUT).await;
         if message.topic == "$tenant/globex/due" {
             ahead_of_globex = acme_count;
@@ -118,7 +118,7 @@ async fn due_message_overtakes_the_backlog_of_another_tenant_which_keeps_its_ord
             acme_count += 1;
         }
     }
-    assert!(ahead_of_globex < BACKLOG * 2 / 3, "it has waited for {ahead_of_globex} messages");
+    assert!(ahead_of_globex < BACKLOG_MESSAGES * 2 / 3, "it has waited for {ahead_of_globex} messages");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -184,7 +184,8 @@ fn client_events_are_found_in_both_orders_after_pruning() {
     let dir = TempDir::new().unwrap();
     let feed = open_feed(&dir, 10, 200);
     let of_three = |seq| LifecycleEvent { seq, client_id: format!("client-{}", seq % 3), ..LifecycleEvent::default() };
-    let found = |client_id: &str, range: Range<u64>, newest_first, limit| {
+    let found = |client_id: &str, range: Range<u64>, newest_first, messages| {
+        let limit = ReadLimit { messages, bytes: usize::MAX };
         let (records, more) =
             feed.read_for_client(ClientId::from_validated(client_id), range, newest_first, limit).unwrap();
         (records.iter().map(|record| record.event.seq).collect::<Vec<_>>(), more)
