@@ -111,6 +111,8 @@ class Observer:
         max_disk = DISK_BYTES_PER_SENT_BYTE * case.sent_bytes + charged + WORKING_DISK_BYTES
         costs = [
             ("MiB of memory", memory / MIB, (charged + WORKING_MEMORY_BYTES) / MIB),
+            # A charge without a limit protects nothing.
+            ("MiB in all", (self.allocated_before + memory) / MIB, MAX_MEMORY_BYTES / MIB),
             ("MiB of disk", (self.node.disk_bytes() - self.disk_before) / MIB, max_disk / MIB),
             ("MiB of events", self.node.disk_bytes("events") / MIB, MAX_EVENT_BYTES / MIB),
             ("s without a yield", self.longest_cpu_seconds, MAX_CPU_SECONDS_WITHOUT_YIELD),
@@ -155,9 +157,9 @@ async def measure(case, nodes, sender):
     return not faults
 
 
-async def all_cases_and_sender(node):
+async def all_cases_and_sender(node, volume):
     document = json.loads((await node.request("GET", "/api/v1/openapi.json"))[1])
-    return packets.all_cases() + routes.all_cases(document), Sender(routes.longest_pages(document))
+    return packets.all_cases(volume) + routes.all_cases(document), Sender(routes.longest_pages(document))
 
 
 def shuffle(cases, seed):
@@ -192,7 +194,7 @@ async def check_costs(arguments):
         # After a failure, the next case gets a new cluster.
         async with running_cluster(arguments.program, **options) as nodes:
             if remaining is None:
-                cases, sender = await all_cases_and_sender(nodes[0])
+                cases, sender = await all_cases_and_sender(nodes[0], arguments.volume)
                 remaining = select(cases, arguments)
                 assert remaining, "no case matches"
                 print(f"{len(remaining)} of {len(cases)} cases")
@@ -210,7 +212,7 @@ async def read_terms(node):
 
 async def check_endurance(arguments):
     async with running_cluster(arguments.program, cgroups=arguments.cgroups) as nodes:
-        cases, sender = await all_cases_and_sender(nodes[0])
+        cases, sender = await all_cases_and_sender(nodes[0], arguments.volume)
         await packets.retain_ordinary_topics(nodes[0])
         await wait_until("the terms are known", lambda: read_terms(nodes[0]))
         terms = await read_terms(nodes[0])
@@ -243,6 +245,7 @@ def main():
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--count", type=int, help="how many cases to run beside the known ones (default: all)")
     parser.add_argument("--only", help="run the cases whose names match this regular expression")
+    parser.add_argument("--volume", type=int, default=1, help="repeat packets this many times as often, and as long")
     parser.add_argument("--endure", type=int, metavar="SECONDS", help="watch a bystander instead of the costs")
     parser.add_argument("--cgroups", help="with --endure: a directory in which to make a memory cgroup for each node")
     arguments = parser.parse_args()

@@ -19,6 +19,7 @@ MAX_SUBSCRIPTIONS = 49_000
 # Repetitions and further clients stop at this volume.
 MAX_CASE_BYTES = 64 * MIB
 MAX_CASE_SECONDS = 6
+MAX_REPETITIONS = 2_000
 RETAINED_TOPIC_COUNT = 10_000
 
 
@@ -172,8 +173,9 @@ class PacketCase:
 
     charged_bytes = 0
 
-    def __init__(self, kind, chosen):
+    def __init__(self, kind, chosen, volume=1):
         self.kind = kind
+        self.volume = volume
         self.group = kind.name
         self.name = f"{kind.name}: {' + '.join(sorted(chosen))}"
         self.extremes = Extremes(chosen)
@@ -186,7 +188,7 @@ class PacketCase:
         packet_bytes = len(kind.make_packet(extremes, 0, 0))
         client_bytes = connect_bytes + kind.usual_count * packet_bytes
         client_count = extremes.pick("clients", 1, min(200, MAX_CASE_BYTES // client_bytes))
-        max_count = min(2_000, MAX_CASE_BYTES // packet_bytes) // client_count
+        max_count = self.volume * min(MAX_REPETITIONS, MAX_CASE_BYTES // packet_bytes) // client_count
         count = extremes.pick("repeated", kind.usual_count, max(kind.usual_count, max_count))
         self.sent_bytes = client_count * (connect_bytes + count * packet_bytes)
         return extremes.pick("tenant", False, True), client_count, count
@@ -195,7 +197,7 @@ class PacketCase:
         is_tenant, self.client_count, count = self.plan()
         self.port = node.tenant_port if is_tenant else node.mqtt_port
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(MAX_CASE_SECONDS):
+            async with asyncio.timeout(self.volume * MAX_CASE_SECONDS):
                 await asyncio.gather(*(self.run_client(number, count) for number in range(self.client_count)))
 
     async def run_client(self, number, count):
@@ -232,12 +234,13 @@ def one_or_two(fields):
     return [set(chosen) for count in (1, 2) for chosen in itertools.combinations(fields, count)]
 
 
-def all_cases():
+def all_cases(volume):
+    """`volume` multiplies the repetitions of each case, and its time."""
     cases = []
     for kind in KINDS:
         usual = PacketCase(kind, set())
         usual.plan()
-        cases += [PacketCase(kind, chosen) for chosen in one_or_two(usual.extremes.seen)]
+        cases += [PacketCase(kind, chosen, volume) for chosen in one_or_two(usual.extremes.seen)]
     return cases
 
 
