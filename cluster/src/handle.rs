@@ -59,7 +59,7 @@ pub use sessions::Sessions;
 pub use shard_layout::{ShardLayout, ShardStatus};
 pub use shared_groups::SharedQueues;
 pub use status::{ClusterStatus, PeerStatus, RaftGroupStatus, ShardTotals};
-pub use subscriptions::{SubscribeOutcome, SubscriptionLimits};
+pub use subscriptions::{MAX_SUBSCRIPTION_SLICE_BYTES, SubscribeOutcome, SubscriptionLimits};
 pub use tenants::{EnableTenantsError, Tenants};
 
 /// A handle to the local node's part in the cluster. It is cheap to clone.

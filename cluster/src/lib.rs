@@ -49,9 +49,10 @@ pub use consensus::state_budget::StateUse;
 pub use handle::admit::{MessageOrigin, StoragePermit, StorageTarget};
 pub use handle::{
     ClaimOutcome, Cluster, ClusterStatus, ConnectAttempt, DelayedMessages, DelayedPage, DelayedSelection,
-    EarlyReadIndexes, EnableTenantsError, FileExchange, FileFetchError, GrantedInbox, InboxGrant, Inboxes, Members,
-    NodeLifecycle, NotReadyReason, OperationError, PeerStatus, RaftGroupStatus, Registry, RetainedStore, Sessions,
-    ShardLayout, ShardStatus, ShardTotals, SharedQueues, SubscribeOutcome, SubscriptionLimits, Tenants,
+    EarlyReadIndexes, EnableTenantsError, FileExchange, FileFetchError, GrantedInbox, InboxGrant, Inboxes,
+    MAX_SUBSCRIPTION_SLICE_BYTES, Members, NodeLifecycle, NotReadyReason, OperationError, PeerStatus, RaftGroupStatus,
+    Registry, RetainedStore, Sessions, ShardLayout, ShardStatus, ShardTotals, SharedQueues, SubscribeOutcome,
+    SubscriptionLimits, Tenants,
 };
 pub use membership::balance;
 pub use membership::placement::SplitObstacle;

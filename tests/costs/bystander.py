@@ -10,6 +10,8 @@ import mqtt
 
 # Only catches hangs.
 STEP_TIMEOUT_SECONDS = 60
+# Enough to be a large request. An UNSUBSCRIBE needs no room in the state budget, which the inputs may fill.
+GATEWAY_FILTERS = [b"gateway/%d" % number for number in range(1_500)]
 PROCESSES = multiprocessing.get_context("spawn")
 
 
@@ -53,6 +55,8 @@ class Bystander:
             with contextlib.closing(await self.connect(port, b"bystander", is_persistent=True)) as receiver:
                 await receiver.send(mqtt.subscribe([b"bystander"], 1))
                 assert (await self.timed(receiver.expect(mqtt.SUBACK)))[-1] == 1, "its subscription was refused"
+                await sender.send(mqtt.unsubscribe(GATEWAY_FILTERS, 2))
+                await self.timed(sender.expect(mqtt.UNSUBACK))
                 for _ in range(10):
                     await sender.send(mqtt.publish(b"bystander", b"x", 1))
                     await self.timed(sender.expect(mqtt.PUBACK))

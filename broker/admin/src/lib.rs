@@ -70,7 +70,7 @@ use utoipa_axum::{router::UtoipaMethodRouterExt as _, routes};
 
 use auth::middleware::{AuthMiddlewareState, authorize_and_audit_request};
 use auth::role::Role::{Admin, Metrics, Operator, Viewer};
-use body_budget::{BodyBudget, charge_request_body};
+use body_budget::{BodyBudget, charge_bodies};
 use cluster::{activity, backup, changes, diagnostics, nodes, reload};
 use registry::users::import as user_import;
 use registry::{access, access_check, ca_certificates, clients, device_certificates, dry_run, sinks};
@@ -145,6 +145,7 @@ pub fn router(state: AdminState, extra_routes: ApiRoutes) -> Router {
         web_ui::add_routes(signin::add_routes(emqx::add_routes(openapi_documented_routes(extra_routes))), state.part());
     let (routes, roles) = routes.into_parts();
     let body_budget = BodyBudget::new(state.part::<Arc<settings::ApiSettings>>().max_memory_bytes);
+    let charge_bodies = middleware::from_fn_with_state(body_budget, charge_bodies);
     let auth_state =
         AuthMiddlewareState { credentials: state.part(), cluster: state.part(), roles, journal: state.part() };
     routes
@@ -153,14 +154,15 @@ pub fn router(state: AdminState, extra_routes: ApiRoutes) -> Router {
             Problem::method_not_allowed(method.as_str(), uri.path())
         })
         .layer(axum::Extension(document))
-        .layer(middleware::from_fn_with_state(body_budget, charge_request_body))
+        .layer(charge_bodies.clone())
         .layer(middleware::from_fn_with_state(Arc::new(auth_state), authorize_and_audit_request))
         .layer(middleware::from_fn(emqx::errors::convert_problems_to_emqx_errors))
         // Added after the layers, so that it bypasses the role check: pull consumers authenticate with their sink's
         // access key.
         .route(
             pull::EVENT_GRID_PULL_PATH,
-            post(pull::handle_event_grid_pull_request).layer(DefaultBodyLimit::max(pull::MAX_BODY_BYTES)),
+            post(pull::handle_event_grid_pull_request)
+                .layer((charge_bodies, DefaultBodyLimit::max(pull::MAX_BODY_BYTES))),
         )
         .with_state(state)
 }

@@ -2,6 +2,8 @@
 //!
 //! [`MemoryBudget`] measures the pressure. Readers, connections and listeners apply their own limits by it.
 
+mod large_requests;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,9 +16,9 @@ use rollcall_proto::time::BootTime;
 use rollcall_telemetry::process::release_free_memory;
 use rollcall_util::clock::boottime;
 use rollcall_util::throttle::LogThrottle;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::router::Router;
+pub use large_requests::{LargeRequestPool, RequestReservation};
 
 /// How often the pressure is relieved.
 const RELIEF_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,12 +51,6 @@ const SPARE_MEMORY_DIVISOR: u64 = 8;
 const SPARE_SHARE_DIVISOR: u64 = 8;
 /// This much of a waiting client's input is always read, so that its pings and its DISCONNECT are noticed.
 const MIN_WAITING_INPUT_BYTES: usize = 8 << 10;
-/// A SUBSCRIBE or an UNSUBSCRIBE with more filters than this waits for its turn.
-const MAX_FILTERS_WITHOUT_TURN: usize = 1_000;
-/// One such request runs for each this much of the limit, but two always may. The longest takes about 20 MiB.
-const MEMORY_BYTES_PER_FILTER_LIST: u64 = 128 << 20;
-/// No further one may wait while the clients' buffers take this fraction (1/n) of the limit.
-const FILTER_LIST_DIVISOR: u64 = 4;
 
 /// The buffers of one connection.
 #[derive(Clone, Copy)]
@@ -78,13 +74,13 @@ pub struct MemoryGovernor {
     admitted_packets: Mutex<BTreeMap<u64, AdmittedPacket>>,
     /// When the input that was read under pressure will have been paid for by pauses.
     input_paused_until: Mutex<BootTime>,
-    filter_list_turns: Semaphore,
+    pub large_requests: Arc<LargeRequestPool>,
 }
 
 impl MemoryGovernor {
     pub(crate) fn new(budget: Arc<MemoryBudget>) -> Self {
         MemoryGovernor {
-            filter_list_turns: Semaphore::new((budget.max_bytes() / MEMORY_BYTES_PER_FILTER_LIST).max(2) as usize),
+            large_requests: LargeRequestPool::new(budget.clone()),
             budget,
             buffers: DashMap::new(),
             admitted_packets: Mutex::default(),
@@ -149,19 +145,6 @@ impl MemoryGovernor {
             admitted.insert(connection, AdmittedPacket { size_bytes: packet_bytes, counted_until });
         }
         has_room
-    }
-
-    /// Returns whether a request with this many filters may wait for its turn, for which it needs memory too.
-    pub(crate) fn has_room_for_filters(&self, count: usize) -> bool {
-        count <= MAX_FILTERS_WITHOUT_TURN
-            || self.budget.client_buffer_bytes() < self.budget.max_bytes() / FILTER_LIST_DIVISOR
-    }
-
-    /// Waits until a request with this many filters may be carried out. Requests take turns in the order in which they came.
-    ///
-    /// Memory pressure would come too late for these: many would be accepted at once, and grow only afterwards.
-    pub(crate) async fn wait_to_handle_filters(&self, count: usize) -> Option<SemaphorePermit<'_>> {
-        if count > MAX_FILTERS_WITHOUT_TURN { self.filter_list_turns.acquire().await.ok() } else { None }
     }
 
     /// Returns how long a client must pause after this much was read from it under pressure.

@@ -12,6 +12,8 @@ use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::node::NodeSpec;
 use rollcall_testkit::wait::until;
 use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
 
 use crate::PROFILE;
 
@@ -94,7 +96,7 @@ async fn full_budget_refuses_new_sessions_but_admits_those_who_can_make_room() {
     let mut visitor = connect(&cluster, 0, ClientOptions::v5("visitor")).await;
     let filters = numbered_filters(1_000);
     assert_eq!(subscribe_to_all(&mut visitor, &filters).await, [ReasonCode::QuotaExceeded; 1_000]);
-    assert!(!visitor.subscribe("status", QoS::AtMostOnce).await.is_error());
+    assert_eq!(subscribe_to_all(&mut visitor, &filters[..50]).await, [ReasonCode::Success; 50]);
     assert!(put(&cluster, "block-rules/sleepers", json!({ "client_id": "sleeper-9*" })).await.is_success());
     assert!(!connack_reason(&cluster, 0, &with_long_name(0).will("gone", b"x")).await.is_error());
 
@@ -166,9 +168,9 @@ async fn groups_are_charged_until_their_last_member_leaves() {
 
 #[apply(simulated!)]
 async fn pages_with_long_usernames_end_early_and_together_have_every_item() {
-    const SESSIONS: usize = 80;
+    const SESSION_COUNT: usize = 80;
     let cluster = PROFILE.start(1).await;
-    for number in 0..SESSIONS {
+    for number in 0..SESSION_COUNT {
         let options = ClientOptions::v5(format!("c{number}")).persistent().username(&"u".repeat(60_000));
         connect(&cluster, 0, options).await.disconnect().await;
     }
@@ -189,8 +191,8 @@ async fn pages_with_long_usernames_end_early_and_together_have_every_item() {
             let Some(next) = page["next"].as_str() else { break };
             path = format!("{list}&{cursor}={next}");
         }
-        assert_eq!(client_ids.len(), SESSIONS, "{list}");
-        assert_eq!(BTreeSet::from_iter(client_ids).len(), SESSIONS, "{list}");
+        assert_eq!(client_ids.len(), SESSION_COUNT, "{list}");
+        assert_eq!(BTreeSet::from_iter(client_ids).len(), SESSION_COUNT, "{list}");
     }
 }
 
@@ -202,4 +204,31 @@ async fn body_that_would_not_fit_into_the_memory_is_refused_before_it_is_parsed(
     assert_eq!(status(json!({ "topic": "t", "payload": ",".repeat(1 << 20) })).await, StatusCode::OK);
     assert_eq!(status(json!({ "topic": "t", "payload": vec![0; 53_000] })).await, StatusCode::PAYLOAD_TOO_LARGE);
     assert_eq!(status(json!({ "topic": "t", "payload": ",".repeat(1 << 20) })).await, StatusCode::OK);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pages_that_nobody_reads_are_charged_until_their_connections_close() {
+    const PAGE_PATH: &str = "/api/v1/sessions?limit=1000";
+    let cluster = PROFILE.start_with(1, &["node.max_memory=256MiB"]).await;
+    for number in 0..40 {
+        // JSON writes each of these characters as six bytes, so that a page exceeds what the kernel takes.
+        let options = ClientOptions::v5(format!("c{number}")).persistent().username(&"\u{1}".repeat(60_000));
+        connect(&cluster, 0, options).await.disconnect().await;
+    }
+    let api = cluster.nodes[0].api();
+    let status = async |path| api.request(Method::GET, path, None).await.unwrap().status();
+    let mut stalled = Vec::new();
+    while status(PAGE_PATH).await == StatusCode::OK {
+        assert!(stalled.len() < 20, "nothing is refused");
+        let mut stream = TcpStream::connect(("127.0.0.1", cluster.nodes[0].spec.http_port)).await.unwrap();
+        stream.write_all(format!("GET {PAGE_PATH} HTTP/1.1\r\nhost: localhost\r\n\r\n").as_bytes()).await.unwrap();
+        stream.readable().await.unwrap();
+        stalled.push(stream);
+    }
+    assert_eq!(status("/api/v1/nodes").await, StatusCode::OK);
+    stalled.clear();
+    until("there is room again", HANG_TIMEOUT, || async {
+        (status(PAGE_PATH).await == StatusCode::OK).then_some(()).ok_or("it is refused")
+    })
+    .await;
 }

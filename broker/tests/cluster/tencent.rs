@@ -7,6 +7,7 @@ use rollcall_testkit::access::put;
 use rollcall_testkit::client::{ClientOptions, HANG_TIMEOUT, RawClient};
 use rollcall_testkit::cluster::TestCluster;
 use rollcall_testkit::ports;
+use rollcall_testkit::wait::until;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -143,4 +144,39 @@ async fn http_publish_is_authorized_and_delivered_like_mqtt_publish() {
     }
     assert_no_message(&mut device).await;
     connect_websocket(addresses[1], "/mqtt", Some("mqtt")).await.expect("WebSocket handshake failed on the same port");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_http_publishes_are_refused_while_unfinished_ones_fill_the_memory() {
+    const BODY_BYTES: usize = 1 << 20;
+    let address = SocketAddr::from(([127, 0, 0, 1], ports::reserve_consecutive(1)));
+    let bind = format!("listeners.other.bind={address}");
+    let settings = ["node.max_memory=256MiB", "listeners.other.type=ws", "listeners.other.dialect=tencent", &bind];
+    let cluster = PROFILE.start_with(1, &settings).await;
+    let send_all_but_one_byte = async |length: usize| {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let head = format!("POST /topics/t HTTP/1.0\r\nContent-Length: {length}\r\n\r\n");
+        // The server closes the connection of a request that it refuses.
+        let is_sent = stream.write_all(&[head.as_bytes(), &vec![b'x'; length - 1]].concat()).await.is_ok();
+        is_sent.then_some(stream)
+    };
+    let is_published = async |length| {
+        let Some(mut stream) = send_all_but_one_byte(length).await else { return false };
+        let mut status = [0; 12];
+        stream.write_all(b"x").await.is_ok() && stream.read_exact(&mut status).await.is_ok() && status.ends_with(b"200")
+    };
+    let mut unfinished = Vec::new();
+    while is_published(BODY_BYTES).await {
+        assert!(unfinished.len() < 100, "nothing is refused");
+        unfinished.push(send_all_but_one_byte(BODY_BYTES).await);
+    }
+    assert!(unfinished.len() >= 25, "only {} bodies fit", unfinished.len());
+    assert!(is_published(1_000).await);
+    unfinished.clear();
+    until("there is room again", HANG_TIMEOUT, || async {
+        is_published(BODY_BYTES).await.then_some(()).ok_or("it is refused")
+    })
+    .await;
+    assert!(!is_published(3 << 20).await, "the body exceeds max_packet_size");
+    drop(cluster);
 }

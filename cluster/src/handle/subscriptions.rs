@@ -19,11 +19,11 @@ use crate::consensus::state_budget::{StateGrowth, StateReservation};
 use crate::tenants::with_default_shares;
 
 /// A slice ends once its filters have this much [work](cost::subscription_work_bytes). That is about 500 short ones.
-const MAX_SLICE_BYTES: u64 = 512 << 10;
+pub const MAX_SUBSCRIPTION_SLICE_BYTES: u64 = 512 << 10;
 /// The events of one SUBSCRIBE may have this size, which is 15,000 filters of a client with a token of 4 KiB.
 const MAX_EVENT_BYTES_PER_REQUEST: u64 = 64 << 20;
 /// Subscriptions that end with their connection may use the last of the state budget, up to this cost for a session.
-const MAX_CONNECTION_SUBSCRIPTION_BYTES: u64 = 8 << 10;
+const MAX_CONNECTION_SUBSCRIPTION_BYTES: u64 = 64 << 10;
 
 /// The result of [`Sessions::subscribe`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Sessions {
         let max_tenant_bytes = tenant.and_then(|tenant| self.max_bytes_of_tenant(tenant, requests.iter().flatten()));
         let name_bytes = self.replica.roster().sessions().name_bytes_of(client_id);
         let work = requests.iter().flatten().map(|each| cost::subscription_work_bytes(name_bytes, &each.filter));
-        let is_one_slice = work.sum::<u64>() <= MAX_SLICE_BYTES;
+        let is_one_slice = work.sum::<u64>() <= MAX_SUBSCRIPTION_SLICE_BYTES;
         let commands = requests.into_iter().map(|subscriptions| SubscribeCommand {
             client_id: client_id.into(),
             epoch: epoch.0,
@@ -151,7 +151,8 @@ impl Sessions {
         let mut all_existed = Vec::with_capacity(subscriptions.len());
         let mut first_seq = None;
         let mut last_index = None;
-        for slice in slices(&subscriptions, name_bytes, |subscription| &subscription.filter) {
+        let mut rest = subscriptions.as_slice();
+        while let Some(slice) = take_slice(&mut rest, |each| cost::subscription_work_bytes(name_bytes, &each.filter)) {
             let result = self.propose_subscribe(SubscribeCommand { subscriptions: slice.to_vec(), ..command.clone() });
             match result.await {
                 Ok((SubscribeOutcome::Accepted { seq, existed }, index)) => {
@@ -207,10 +208,10 @@ impl Sessions {
         epoch: Epoch,
         filters: Vec<String>,
     ) -> Result<Vec<bool>, ClusterError> {
-        let name_bytes = self.replica.roster().sessions().name_bytes_of(client_id);
         let mut existed = Vec::with_capacity(filters.len());
         let mut last_index = LogIndex(0);
-        for slice in slices(&filters, name_bytes, String::as_str) {
+        let mut rest = filters.as_slice();
+        while let Some(slice) = self.take_unsubscribe_slice(client_id, &mut rest) {
             let command = UnsubscribeCommand { client_id: client_id.into(), epoch: epoch.0, filters: slice.to_vec() };
             let response = self.commands.proposals.propose(roster_command::Kind::Unsubscribe(command)).await?;
             match response.outcome {
@@ -222,6 +223,18 @@ impl Sessions {
         }
         self.commands.wait_for_barrier(last_index).await?;
         Ok(existed)
+    }
+
+    /// Only a filter that the session has causes an event with its names. The others are proposed too, because the local
+    /// roster may lag.
+    fn take_unsubscribe_slice<'a>(&self, client_id: &ClientId, rest: &mut &'a [String]) -> Option<&'a [String]> {
+        let roster = self.replica.roster();
+        let name_bytes = roster.sessions().name_bytes_of(client_id);
+        let session = roster.sessions().get(client_id);
+        take_slice(rest, |filter| {
+            let exists = session.is_some_and(|session| session.subscriptions.get(filter.as_str()).is_some());
+            cost::subscription_work_bytes(if exists { name_bytes } else { 0 }, filter)
+        })
     }
 }
 
@@ -237,17 +250,15 @@ fn to_subscribe_outcome(outcome: roster_outcome::Kind) -> Result<SubscribeOutcom
     }
 }
 
-/// Divides the items of a request into slices, for a session whose names have this size.
-fn slices<T>(items: &[T], name_bytes: u64, filter_of: fn(&T) -> &str) -> impl Iterator<Item = &[T]> {
+/// Removes the next slice from the start of a request's items. It has at least one, unless none is left.
+fn take_slice<'a, T>(rest: &mut &'a [T], work_bytes_of: impl Fn(&T) -> u64) -> Option<&'a [T]> {
     let mut work_bytes = 0;
-    items.split_inclusive(move |item| {
-        work_bytes += cost::subscription_work_bytes(name_bytes, filter_of(item));
-        let is_last = work_bytes >= MAX_SLICE_BYTES;
-        if is_last {
-            work_bytes = 0;
-        }
-        is_last
-    })
+    let is_last = |item: &T| {
+        work_bytes += work_bytes_of(item);
+        work_bytes >= MAX_SUBSCRIPTION_SLICE_BYTES
+    };
+    let len = rest.split_inclusive(is_last).next()?.len();
+    rest.split_off(..len)
 }
 
 #[cfg(test)]
@@ -258,7 +269,9 @@ mod tests {
     fn slices_have_all_filters_and_shrink_with_the_names() {
         let filters = vec!["alarm".to_owned(); 2_000];
         for (name_bytes, expected) in [(20, 500), (60_000, 9)] {
-            let slices: Vec<_> = slices(&filters, name_bytes, String::as_str).collect();
+            let mut rest = filters.as_slice();
+            let next_slice = || take_slice(&mut rest, |filter| cost::subscription_work_bytes(name_bytes, filter));
+            let slices: Vec<_> = std::iter::from_fn(next_slice).collect();
             assert_eq!(slices[0].len(), expected);
             assert_eq!(slices.concat(), filters);
         }

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{DefaultBodyLimit, Path, Query, State};
+use axum::body::Body;
+use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post;
@@ -17,6 +18,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use bytestring::ByteString;
+use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 use rollcall_access::PeerCertificate;
 use rollcall_access::quota::RateQuota;
@@ -26,6 +28,7 @@ use rollcall_core::accounting::drop_cause::DropCause;
 use rollcall_core::connection::{AdmissionError, ListenerContext, NewConnection, SessionlessClient};
 use rollcall_core::listener::handshake::AcceptedConnection;
 use rollcall_core::listener::transport::LayeredStream;
+use rollcall_core::memory::RequestReservation;
 use rollcall_core::router::{DelayError, InternalPublish};
 use rollcall_proto::client_id::ClientIdBuf;
 use rollcall_proto::message::Message;
@@ -42,6 +45,8 @@ use crate::tencent::p2p_recipient;
 
 /// How long the cluster may take to accept a message. It is shorter than the usual timeout of HTTP clients.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
+/// A body up to this size is never refused for lack of memory.
+const MAX_UNRESERVED_BODY_BYTES: usize = 64 << 10;
 
 /// The state of one HTTP connection, which can publish many messages.
 struct HttpPublisher {
@@ -67,6 +72,8 @@ enum HttpPublishError {
     NodeNotReady(AdmissionError),
     #[error(transparent)]
     ClusterUnavailable(ClusterError),
+    #[error("other large requests are using the memory of this node: publish it again in a moment")]
+    NoMemory,
     #[error("not accepted in time: publish it again")]
     Timeout,
     #[error(transparent)]
@@ -78,7 +85,9 @@ impl IntoResponse for HttpPublishError {
         let status = match self {
             Self::InvalidParameter { .. } => StatusCode::BAD_REQUEST,
             Self::Rejected(status) => status,
-            Self::NodeNotReady(_) | Self::ClusterUnavailable(_) | Self::Timeout => StatusCode::SERVICE_UNAVAILABLE,
+            Self::NodeNotReady(_) | Self::ClusterUnavailable(_) | Self::NoMemory | Self::Timeout => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             Self::TaskFailed(_) => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let challenge =
@@ -96,7 +105,6 @@ pub async fn serve(connection: NewConnection<Box<dyn LayeredStream>>) {
     let NewConnection { listener, connection_number: connection_id, established, handshake_permit } = connection;
     let AcceptedConnection { transport, peername, certificate, .. } = established;
     let quota = Mutex::new(RateQuota::new(&listener.publish_rates.load().per_client));
-    let body_limit = DefaultBodyLimit::max(listener.session_config.max_packet_bytes as usize);
     let publisher = Arc::new(HttpPublisher {
         listener,
         connection_id,
@@ -105,8 +113,7 @@ pub async fn serve(connection: NewConnection<Box<dyn LayeredStream>>) {
         quota,
         handshake_permit: Mutex::new(Some(handshake_permit)),
     });
-    let routes =
-        Router::new().route("/topics/{*topic}", post(handle_publish_request)).layer(body_limit).with_state(publisher);
+    let routes = Router::new().route("/topics/{*topic}", post(handle_publish_request)).with_state(publisher);
     if let Err(error) = serve_connection(transport, HttpConnection::new(peername, routes)).await {
         tracing::debug!(%peername, %error, "HTTP connection failed");
     }
@@ -117,9 +124,9 @@ async fn handle_publish_request(
     Path(topic): Path<String>,
     Query(query): Query<Vec<(String, String)>>,
     headers: HeaderMap,
-    payload: Bytes,
+    body: Body,
 ) -> Response {
-    match publisher.publish(topic, &PublishQuery(query), &headers, payload).await {
+    match publisher.publish(topic, &PublishQuery(query), &headers, body).await {
         Ok(()) => [("x-message-id", format!("{:032X}", rand::random::<u128>()))].into_response(),
         Err(error) => error.into_response(),
     }
@@ -131,8 +138,9 @@ impl HttpPublisher {
         topic: String,
         query: &PublishQuery,
         headers: &HeaderMap,
-        payload: Bytes,
+        body: Body,
     ) -> Result<(), HttpPublishError> {
+        let (payload, reservation) = self.read_payload(body).await?;
         let connect = self.build_connect(query, headers)?;
         let peername = self.listener.forwarding_proxies.client_address(self.peername, headers);
         let peername = peername.map_err(|error| invalid_parameter("Forwarded", error))?;
@@ -169,6 +177,7 @@ impl HttpPublisher {
         }
         let publish = InternalPublish { delay, ..message.into() };
         let publishing = async move {
+            let _reservation = reservation;
             if let Some(mut routed) = router.publish_prepared(client_id.as_deref(), publish).await? {
                 routed.wait_for_confirmation().await?;
             }
@@ -180,6 +189,24 @@ impl HttpPublisher {
             Ok(Err(_)) => Err(HttpPublishError::Timeout),
             Err(error) => Err(HttpPublishError::TaskFailed(error)),
         }
+    }
+
+    /// Reads a request's body, and reserves the node's memory for a large one as it arrives.
+    async fn read_payload(&self, body: Body) -> Result<(Bytes, RequestReservation), HttpPublishError> {
+        let mut reservation = self.listener.memory.large_requests.begin_request(None);
+        let mut payload = Vec::new();
+        let mut parts = body.into_data_stream();
+        while let Some(part) = parts.next().await {
+            let part = part.map_err(|error| invalid_parameter("body", error))?;
+            if payload.len() + part.len() > self.listener.session_config.max_packet_bytes as usize {
+                return Err(HttpPublishError::Rejected(StatusCode::PAYLOAD_TOO_LARGE));
+            }
+            payload.extend_from_slice(&part);
+            if payload.len() > MAX_UNRESERVED_BODY_BYTES && !reservation.try_grow_to(payload.capacity() as u64) {
+                return Err(HttpPublishError::NoMemory);
+            }
+        }
+        Ok((payload.into_boxed_slice().into(), reservation))
     }
 
     /// Builds the CONNECT that an MQTT client with the same credentials would send.

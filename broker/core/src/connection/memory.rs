@@ -27,6 +27,7 @@ impl Connection {
             + self.client.session.input_bytes()
             + self.client.session.queued_bytes()
             + self.backlog.size_bytes()
+            + self.deliveries.retained.size_bytes()
             + self.publishes.queue.size_bytes();
         if bytes < MIN_REPORTED_BYTES {
             return self.withdraw_buffer_report();

@@ -77,16 +77,18 @@ pub(super) async fn plan_retained_scans(
     requests: Vec<Vec<(NewSubscription, bool)>>,
     early_indexes: &EarlyReadIndexes,
 ) -> Vec<Vec<RetainedScan>> {
-    let mut planned: Vec<_> = requests.into_iter().map(|subscriptions| list_scans(cluster, subscriptions)).collect();
-    let shards: BTreeSet<GroupId> = planned.iter().flatten().map(|scan| scan.range.shard).collect();
+    let shards: BTreeSet<GroupId> =
+        requests.iter().flat_map(|request| list_scans(cluster, request)).map(|scan| scan.range.shard).collect();
     let read_points =
         join_all(shards.into_iter().map(async |shard| {
             (shard, cluster.retained().read_point_for_subscription(shard, early_indexes).await.ok())
         }))
         .await;
     let read_points: BTreeMap<GroupId, Option<RetainedReadPoint>> = read_points.into_iter().collect();
-    for scans in &mut planned {
-        for mut scan in std::mem::take(scans) {
+    let mut planned = Vec::with_capacity(requests.len());
+    for request in &requests {
+        let mut scans = RetainedScanQueue::default();
+        for mut scan in list_scans(cluster, request) {
             scan.read_point = read_points.get(&scan.range.shard).copied().flatten();
             // Most filters match no retained message, and each scan would cost the connection a request and a turn.
             let may_match = match scan.read_point {
@@ -97,6 +99,7 @@ pub(super) async fn plan_retained_scans(
                 scans.push(scan);
             }
         }
+        planned.push(scans.waiting.into_iter().collect());
     }
     planned
 }
@@ -108,23 +111,22 @@ fn needs_scan(filter: &str, options: SubscribeOptions, existed: bool) -> bool {
 }
 
 /// Returns a scan for each subscription and each shard that it covers. The flag says whether a subscription to the same
-/// filter already existed.
-fn list_scans(cluster: &Cluster, subscriptions: Vec<(NewSubscription, bool)>) -> Vec<RetainedScan> {
-    let mut scans = Vec::new();
-    for (NewSubscription { filter, options, subscription_id }, existed) in subscriptions {
-        if !needs_scan(&filter, options, existed) {
-            continue;
-        }
-        scans.extend(cluster.retained().ranges_for(&filter).into_iter().map(|range| RetainedScan {
-            filter: filter.clone(),
-            qos: options.qos,
-            subscription_id,
+/// filter already existed. The scans are made one at a time, because a request can have tens of thousands for each shard.
+fn list_scans<'a>(
+    cluster: &'a Cluster,
+    subscriptions: &'a [(NewSubscription, bool)],
+) -> Box<dyn Iterator<Item = RetainedScan> + Send + 'a> {
+    let scanned = subscriptions.iter().filter(|(new, existed)| needs_scan(&new.filter, new.options, *existed));
+    Box::new(scanned.flat_map(|(new, _)| {
+        cluster.retained().ranges_for(&new.filter).into_iter().map(|range| RetainedScan {
+            filter: new.filter.clone(),
+            qos: new.options.qos,
+            subscription_id: new.subscription_id,
             range,
             read_point: None,
             after_topic: None,
-        }));
-    }
-    scans
+        })
+    }))
 }
 
 /// Waits until the node has room to copy a page into an inbox of `shard`. Until then, its payloads are shared.
@@ -274,6 +276,11 @@ impl RetainedScanQueue {
             self.remove_duplicates();
         }
         self.waiting.push_back(scan);
+    }
+
+    /// Returns the memory of the waiting scans. Their queue may be half empty.
+    pub(super) fn size_bytes(&self) -> usize {
+        2 * self.waiting.len() * size_of::<RetainedScan>()
     }
 
     /// Keeps only the newest scan for each filter and shard. Otherwise a client that resubscribes faster than it reads

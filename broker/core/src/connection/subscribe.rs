@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytestring::ByteString;
 use rollcall_access::AccessRequest;
-use rollcall_cluster::{ClusterError, SubscribeOutcome, SubscriptionLimits};
+use rollcall_cluster::{ClusterError, MAX_SUBSCRIPTION_SLICE_BYTES, SubscribeOutcome, SubscriptionLimits};
 use rollcall_proto::client_id::ClientId;
 use rollcall_proto::packet::{PacketId, QoS, Subscribe, SubscribeOptions};
 use rollcall_proto::reason::ReasonCode;
@@ -28,10 +28,15 @@ use super::reauthorization::reauthorize;
 use super::requests::{CommittedSubscribe, ConnectionResponse, PendingSubscribe};
 use super::retained::{NewSubscription, plan_retained_scans, shards_to_scan};
 use super::system::subscribe_system_topics;
+use crate::memory::RequestReservation;
 
 /// A SUBSCRIBE over a tenant's quota is answered this late. Each refusal takes a commit on all nodes, so a client that retries at
 /// once would slow the other tenants down. The client's later packets wait too, so this is only about as long as a slow commit.
 const QUOTA_REFUSAL_DELAY: Duration = Duration::from_millis(20);
+/// A SUBSCRIBE or an UNSUBSCRIBE with more filters than this reserves its memory first.
+const MAX_FILTERS_WITHOUT_RESERVATION: usize = 1_000;
+/// What such a request needs for each filter, besides two copies of its text.
+const MEMORY_BYTES_PER_FILTER: u64 = 256;
 
 impl DeliveryState {
     pub(super) fn on_subscribed(&mut self, client: &mut ClientState, committed: Vec<CommittedSubscribe>) {
@@ -197,10 +202,8 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
     {
         client.session.acknowledge_subscribe(request.packet_id, &vec![ReasonCode::NotAuthorized; allowed.len()]);
     }
-    let filter_count = requests.iter().map(|pending| pending.allowed.len()).sum();
-    if !admit_filters_or_close(client, filter_count) {
-        return;
-    }
+    let filters = requests.iter().flat_map(|pending| &pending.request.filters).map(|(filter, _)| filter);
+    let Ok(reservation) = reserve_memory_or_close(client, filters) else { return };
     requests.retain(|pending| charge_events_or_refuse(client, pending));
     if requests.is_empty() {
         return;
@@ -212,9 +215,8 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
     let client_id = client.session.client_id().clone();
     let epoch = client.epoch;
     let limits = client.subscription_limits();
-    let memory = client.listener.memory.clone();
     client.requests.push(async move {
-        let _turn = memory.wait_to_handle_filters(filter_count).await;
+        let _reservation = reservation;
         let subscriptions = requests.iter().map(PendingSubscribe::roster_subscriptions).collect();
         let subscribing = cluster.sessions().subscribe_each(&client_id, epoch, subscriptions, limits);
         let filters = requests.iter().flat_map(PendingSubscribe::allowed_filters);
@@ -236,15 +238,30 @@ pub(super) fn subscribe_allowed(client: &mut ClientState, mut requests: Vec<Pend
     });
 }
 
-/// Returns whether the node has the memory for a request. If not, the connection ends: clients try again after that, but
-/// hardly ever after a SUBACK with an error.
-fn admit_filters_or_close(client: &mut ClientState, count: usize) -> bool {
-    let has_room = client.listener.memory.has_room_for_filters(count);
-    if !has_room {
-        client.listener.meters.memory_disconnects.increment(1);
-        client.session.disconnect_over_limit("its filters do not fit into node.max_memory at the moment");
+/// The node has no memory for a request, and is closing its connection.
+struct ClosedForMemory;
+
+/// Reserves the memory for a request with many filters. Without room, the connection ends: clients try again after that,
+/// but hardly ever after a SUBACK with an error.
+fn reserve_memory_or_close<'a>(
+    client: &mut ClientState,
+    filters: impl Iterator<Item = &'a ByteString> + Clone,
+) -> Result<Option<RequestReservation>, ClosedForMemory> {
+    let filter_count = filters.clone().count();
+    if filter_count <= MAX_FILTERS_WITHOUT_RESERVATION {
+        return Ok(None);
     }
-    has_room
+    let filter_bytes: u64 = filters.map(|filter| MEMORY_BYTES_PER_FILTER + 2 * filter.len() as u64).sum();
+    let tenant = client.session.tenant().map(Tenant::name);
+    let mut reservation = client.listener.memory.large_requests.begin_request(tenant);
+    if reservation.try_grow_to(filter_bytes + MAX_SUBSCRIPTION_SLICE_BYTES) {
+        return Ok(Some(reservation));
+    }
+    client.listener.meters.memory_disconnects.increment(1);
+    let client_id = client.session.client_id();
+    tracing::info!(%client_id, filter_count, "closing connection: no memory for its filters (node.max_memory)");
+    client.session.disconnect_over_limit("its filters do not fit into node.max_memory at the moment");
+    Err(ClosedForMemory)
 }
 
 /// Charges the events of a SUBSCRIBE to the client's tenant, if it has one. Returns `false` if it was refused instead.
@@ -267,16 +284,13 @@ fn allowed_filters(client: &ClientState, filters: &[(ByteString, SubscribeOption
 
 pub(super) fn handle_unsubscribe(client: &mut ClientState, request: UnsubscribeRequest) {
     let UnsubscribeRequest { packet_id, filters } = request;
-    if !admit_filters_or_close(client, filters.len()) {
-        return;
-    }
+    let Ok(reservation) = reserve_memory_or_close(client, filters.iter()) else { return };
     filters.iter().for_each(|filter| remove_ordinary_queue_filter(client, filter));
     let cluster = client.listener.cluster.clone();
     let client_id = client.session.client_id().clone();
     let epoch = client.epoch;
-    let memory = client.listener.memory.clone();
     client.requests.push(async move {
-        let _turn = memory.wait_to_handle_filters(filters.len()).await;
+        let _reservation = reservation;
         let names = filters.iter().map(ToString::to_string).collect();
         let result = cluster.sessions().unsubscribe(&client_id, epoch, names).await;
         ConnectionResponse::Unsubscribed(packet_id, filters, result)
