@@ -6,6 +6,7 @@ new one is covered as soon as it is used.
 
 import asyncio
 import contextlib
+import functools
 import itertools
 from dataclasses import dataclass
 
@@ -104,8 +105,15 @@ def publish(start, *, retain=False, has_alias=False):
     return make
 
 
+def same_for_all_clients(make):
+    """Makes a packet once instead of for each client. A long list of filters takes a fraction of a second."""
+    cached = functools.lru_cache(maxsize=4)(make)
+    return lambda extremes, _client, number: cached(extremes, number)
+
+
 def subscribe(pattern, max_count=20_000):
-    def make(extremes, _client, number):
+    @same_for_all_clients
+    def make(extremes, number):
         properties = extremes.user_properties("user property")
         # Other options make an event even of a filter that the session has.
         filters = extremes.filters(pattern, max_count)
@@ -114,7 +122,8 @@ def subscribe(pattern, max_count=20_000):
     return make
 
 
-def unsubscribe(extremes, _client, number):
+@same_for_all_clients
+def unsubscribe(extremes, number):
     properties = extremes.user_properties("user property")
     filters = extremes.filters(b"N", MAX_PACKET_BYTES)
     if extremes.pick("one character", False, True):
