@@ -39,6 +39,7 @@ CHARGE_SERIES = re.compile(r'rollcall_state_used_bytes|rollcall_memory_used.*"(s
 # Inputs that a node once could not afford.
 KNOWN_CASES = [
     "SUBSCRIBE: filter count + username",
+    "SUBSCRIBE: clients + filter count",
     "wildcard SUBSCRIBE: filter count",
     "SUBSCRIBE: filter length + repeated",
     "retained PUBLISH: repeated + topic length",

@@ -185,8 +185,17 @@ pub struct Connection {
     next_wake_source: u8,
     /// Whether the [`MemoryGovernor`] knows of this connection.
     has_reported_buffers: bool,
-    /// Whether its next turn must wait behind those of other connections with long work.
-    has_long_work: bool,
+    long_work: LongWorkState,
+}
+
+/// A connection's place in the node's queue for long work.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LongWorkState {
+    None,
+    /// Its next turn must wait behind those of other tasks with long work.
+    Pending,
+    /// It has waited, so this turn may be long.
+    Admitted,
 }
 
 /// The part of a connection's state that is freed once its session is online.
@@ -266,7 +275,7 @@ impl Connection {
             timer_deadline: TIMER_UNSET,
             next_wake_source: 0,
             has_reported_buffers: false,
-            has_long_work: false,
+            long_work: LongWorkState::None,
             client: ClientState::new(listener, connection_number, peername, certificate, accepted_at),
         }
     }

@@ -13,10 +13,16 @@ use super::framed::FramedTransport;
 
 /// Reading stops before the CONNACK when this many bytes follow the CONNECT.
 const MAX_READ_AHEAD_BYTES: usize = 64 << 10;
+/// A CONNECT above this size counts among its connection's buffers. One with a token is smaller.
+const MAX_UNCOUNTED_CONNECT_BYTES: u64 = 16 << 10;
+/// A CONNECT is kept as it has arrived, and its user properties take up to three times as much when they are decoded.
+const MEMORY_BYTES_PER_CONNECT_BYTE: u64 = 4;
 
 /// A valid CONNECT that has no CONNACK yet.
 pub(super) struct PendingConnect {
     pub attempt: ConnectAttempt,
+    /// The memory that a large CONNECT takes, or 0.
+    pub size_bytes: usize,
     /// Whether its authentication is expensive.
     has_password: bool,
     /// Whether subscriptions outlive the connection.
@@ -35,8 +41,11 @@ impl PendingConnect {
     pub(super) fn new(request: &ConnectRequest, framed: &FramedTransport) -> Self {
         // The CONNECT may have waited in the socket, for example while this process was paused.
         let received_at = boottime() - framed.time_since_last_data();
+        let received_bytes = framed.uncounted_traffic().received.bytes;
+        let counted_bytes = if received_bytes > MAX_UNCOUNTED_CONNECT_BYTES { received_bytes } else { 0 };
         PendingConnect {
             attempt: ConnectAttempt::new(received_at),
+            size_bytes: (MEMORY_BYTES_PER_CONNECT_BYTE * counted_bytes) as usize,
             has_password: request.password.is_some(),
             is_persistent: request.session_expiry_secs > 0,
             has_stream_ended: false,

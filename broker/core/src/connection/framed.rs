@@ -22,6 +22,10 @@ const INITIAL_READ_BYTES: u32 = 512;
 /// The size of a read after an idle period. The size grows when a read fills its buffer.
 const MIN_READ_BYTES: u32 = 4 << 10;
 const MAX_READ_BYTES: u32 = 64 << 10;
+/// A packet of this size can have 8,000 filters.
+const MIN_LONG_PACKET_BYTES: usize = 32 << 10;
+/// A PUBLISH of this size can have 50,000 user properties, each of which is less work than a filter.
+const MIN_LONG_PUBLISH_BYTES: usize = 256 << 10;
 /// The maximum that is reserved in advance for messages about to be written.
 const MAX_WRITE_RESERVE_BYTES: usize = 64 << 10;
 /// The size from which a payload for many subscribers is shared.
@@ -194,10 +198,18 @@ impl FramedTransport {
         }
     }
 
-    /// Returns whether a large packet other than a PUBLISH is arriving. Its many items take long to handle.
-    pub(super) fn expects_long_request(&self) -> bool {
+    /// Returns whether the next packet is complete, and so large that its items may take longer than a turn.
+    #[inline]
+    pub(super) fn has_long_packet(&self) -> bool {
         const PUBLISH_TYPE: u8 = 3;
-        self.input.len() >= MAX_READ_BYTES as usize && self.input[0] >> 4 != PUBLISH_TYPE
+        if self.input.len() < MIN_LONG_PACKET_BYTES {
+            return false;
+        }
+        let min_bytes = if self.input[0] >> 4 == PUBLISH_TYPE { MIN_LONG_PUBLISH_BYTES } else { MIN_LONG_PACKET_BYTES };
+        let is_long_and_complete = |bytes| (min_bytes..=self.input.len()).contains(&bytes);
+        self.input.len() >= min_bytes
+            && self.bytes_to_skip == 0
+            && self.decoder.peek_len(&self.input).is_some_and(is_long_and_complete)
     }
 
     /// Returns the full size of the packet that is arriving, or 0 if complete ones may precede it.

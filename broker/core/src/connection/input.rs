@@ -13,11 +13,11 @@ use rollcall_proto::session::SessionClose;
 use rollcall_proto::time::BootTime;
 use rollcall_util::clock::boottime;
 
-use super::Connection;
 use super::backlog::{ClientInput, STALL_CHECK_INTERVAL};
 use super::deliver::InboxWait;
 use super::framed::EndOfStream;
 use super::subscribe::needs_commit;
+use super::{Connection, LongWorkState};
 use crate::accounting::drop_cause::DropCause;
 
 /// The maximum number of packets handled in one turn. Output is flushed between turns, so a flood of input cannot delay
@@ -44,7 +44,6 @@ impl Connection {
             return;
         }
         let buffered_before = self.framed.buffered_input_bytes();
-        self.has_long_work = self.framed.expects_long_request();
         match self.framed.read(self.client.listener.memory.max_waiting_input_bytes()) {
             Err(end) => self.on_end_of_stream(end),
             Ok(()) if self.framed.has_undecoded() => {
@@ -91,10 +90,18 @@ impl Connection {
         let mut has_queued_subscribes = false;
         for count in 1..=MAX_PACKETS_PER_TURN {
             if count % PACKETS_PER_TIME_CHECK == 0 && boottime().since(now) >= MAX_TURN_TIME {
-                self.has_long_work = true;
+                self.long_work = LongWorkState::Pending;
                 break;
             }
-            let input = if self.may_pop_backlog() { self.backlog.pop() } else { self.decode_input(now) };
+            let input = if self.may_pop_backlog() {
+                self.backlog.pop()
+            } else if self.framed.has_long_packet() && self.long_work != LongWorkState::Admitted && self.may_read() {
+                // It waits before it is decoded, because the packets of many clients can be complete at the same moment.
+                self.long_work = LongWorkState::Pending;
+                break;
+            } else {
+                self.decode_input(now)
+            };
             let Some(input) = input else {
                 if self.framed.has_undecoded() && self.may_read() {
                     continue;

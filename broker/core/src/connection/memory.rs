@@ -26,6 +26,7 @@ impl Connection {
             + self.count_unread_input()
             + self.client.session.input_bytes()
             + self.client.session.queued_bytes()
+            + self.pending_connect().map_or(0, |pending| pending.size_bytes)
             + self.backlog.size_bytes()
             + self.deliveries.retained.size_bytes()
             + self.publishes.queue.size_bytes();

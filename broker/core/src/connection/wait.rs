@@ -9,7 +9,7 @@ use futures_util::future::OptionFuture;
 use rollcall_util::clock::boottime;
 use tokio::time::{Instant, Sleep};
 
-use super::{Connection, TIMER_UNSET, WakeReason};
+use super::{Connection, LongWorkState, TIMER_UNSET, WakeReason};
 
 /// The number of wake sources that [`Connection::wait_for_wakeup`] polls in round-robin order.
 const WAKE_SOURCE_COUNT: u8 = 6;
@@ -17,8 +17,9 @@ const WAKE_SOURCE_COUNT: u8 = 6;
 impl Connection {
     /// Waits until the connection has work to do, and returns what it is.
     pub(super) async fn wait_for_wakeup(&mut self, mut timer: Option<Pin<&mut Sleep>>) -> WakeReason {
-        if std::mem::take(&mut self.has_long_work) {
+        if std::mem::replace(&mut self.long_work, LongWorkState::None) == LongWorkState::Pending {
             self.client.listener.cluster.long_work().wait_for_turn().await;
+            self.long_work = LongWorkState::Admitted;
         }
         let reading = self.may_read() || self.may_read_ahead();
         if self.has_ready_input() {
