@@ -33,6 +33,8 @@ MAX_CPU_SECONDS_WITHOUT_YIELD = 2
 MAX_BYSTANDER_DELAY_SECONDS = 1
 # A node is killed at this size, before it can harm the machine.
 MAX_RESIDENT_BYTES = 4 * MAX_MEMORY_BYTES
+# The counting allocator is the system's, which keeps freed pages. The next input must not begin under memory pressure.
+MAX_RESIDENT_BYTES_BEFORE_CASE = MAX_MEMORY_BYTES * 2 // 3
 
 CHARGE_SERIES = re.compile(r'rollcall_state_used_bytes|rollcall_memory_used.*"(stored_messages|client_buffers)"')
 
@@ -192,7 +194,7 @@ async def check_costs(arguments):
     failure_count = 0
     options = {"settings": [f"events.max_stored={MAX_STORED_EVENTS}"], "environment": {"TOKIO_WORKER_THREADS": "1"}}
     while remaining is None or remaining:
-        # After a failure, the next case gets a new cluster.
+        # After a failure, or once a node has grown, the next case gets a new cluster.
         async with running_cluster(arguments.program, **options) as nodes:
             if remaining is None:
                 cases, sender = await all_cases_and_sender(nodes[0], arguments.volume)
@@ -203,6 +205,8 @@ async def check_costs(arguments):
             while remaining:
                 if not await measure(remaining.pop(0), nodes, sender):
                     failure_count += 1
+                    break
+                if any(node.anonymous_bytes() > MAX_RESIDENT_BYTES_BEFORE_CASE for node in nodes):
                     break
     return failure_count == 0
 

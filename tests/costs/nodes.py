@@ -69,6 +69,10 @@ class Node:
     def resident_bytes(self):
         return int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE")
 
+    def anonymous_bytes(self):
+        """Returns the resident memory without the program's file, as the node measures it."""
+        return int(re.search(r"RssAnon:\s+(\d+) kB", Path(f"/proc/{self.process.pid}/status").read_text())[1]) << 10
+
     def worker_cpu_seconds(self):
         """Returns the CPU time of the runtime's first worker thread. Its blocking threads are started later."""
         threads = sorted(Path(f"/proc/{self.process.pid}/task").iterdir(), key=lambda thread: int(thread.name))

@@ -196,7 +196,7 @@ class PacketCase:
         connect_bytes = len(kind.make_connect(extremes, 0))
         packet_bytes = len(kind.make_packet(extremes, 0, 0))
         client_bytes = connect_bytes + kind.usual_count * packet_bytes
-        client_count = extremes.pick("clients", 1, min(200, MAX_CASE_BYTES // client_bytes))
+        client_count = extremes.pick("clients", 1, min(200, max(1, MAX_CASE_BYTES // client_bytes)))
         max_count = self.volume * min(MAX_REPETITIONS, MAX_CASE_BYTES // packet_bytes) // client_count
         count = extremes.pick("repeated", kind.usual_count, max(kind.usual_count, max_count))
         self.sent_bytes = client_count * (connect_bytes + count * packet_bytes)
