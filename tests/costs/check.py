@@ -36,6 +36,8 @@ MAX_RESIDENT_BYTES = 4 * MAX_MEMORY_BYTES
 # The counting allocator is the system's, which keeps freed pages. The next input must not begin under memory pressure.
 MAX_RESIDENT_BYTES_BEFORE_CASE = MAX_MEMORY_BYTES * 2 // 3
 
+# Buffers are charged only for a moment, and a missed charge would look like a cost without one.
+CHARGE_POLL_SECONDS = 0.1
 CHARGE_SERIES = re.compile(r'rollcall_state_used_bytes|rollcall_memory_used.*"(stored_messages|client_buffers)"')
 
 # Inputs that a node once could not afford.
@@ -90,7 +92,7 @@ class Observer:
     async def watch_charges(self):
         with contextlib.suppress(OSError):
             while True:
-                await asyncio.sleep(0.5)
+                await asyncio.sleep(CHARGE_POLL_SECONDS)
                 self.peak_charged = max(self.peak_charged, await charged_bytes(self.node))
 
     async def limit_memory(self):
@@ -121,7 +123,7 @@ class Observer:
             ("s without a yield", self.longest_cpu_seconds, MAX_CPU_SECONDS_WITHOUT_YIELD),
         ]
         faults = [f"{self.node.name}: {cost:.1f} {unit}, above {most:.1f}" for unit, cost, most in costs if cost > most]
-        return ", ".join(f"{cost:.1f} {unit}" for unit, cost, _ in costs), faults
+        return ", ".join(f"{cost:.1f} of {most:.0f} {unit}" for unit, cost, most in costs), faults
 
 
 class Sender:
