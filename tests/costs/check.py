@@ -127,7 +127,7 @@ class Observer:
 
 
 class Sender:
-    """Runs the cases in a thread of its own. Making a large input takes seconds, which must not delay the measurements."""
+    """Runs the cases in a thread, so that the seconds in which an input is made do not delay the measurements."""
 
     def __init__(self, pages):
         self.pages = pages

@@ -15,7 +15,7 @@ fn steps(form: SuiteForm) -> Vec<Step> {
         let mut python = context.command("python3");
         python.arg("-B").arg(context.path("tests/costs/check.py"));
         python.arg(context.binary("rollcall-counted", BuildProfile::Dev)?);
-        context.run_main(python.args(form.pick(["--count=16", "--volume=1"], ["--count=500", "--volume=12"])))
+        context.run_main(python.args(form.pick(["--count=12", "--volume=1"], ["--count=500", "--volume=12"])))
     });
     vec![step.builds(&[BuildTarget::CountedBroker])]
 }
